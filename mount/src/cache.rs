@@ -51,7 +51,7 @@ pub(crate) struct Cache {
     task_ready: Notify,
     sweep_due: Notify,
     file_removed: Notify,
-    /// The directories that are being listed.
+    /// A lock for each directory that is being listed, by path.
     turns: Mutex<HashMap<Box<str>, Weak<tokio::sync::Mutex<()>>>>,
 }
 
@@ -90,8 +90,9 @@ impl Drop for LockedView<'_> {
     }
 }
 
-/// A local change whose znode has no inode yet. Its task may run after the events of later renames,
-/// so their replays wait until this is dropped, and then take the inode along.
+/// Guards a local change whose znode has no inode yet. A remote rename of that znode may be
+/// reported before the local call resumes. Its replay waits until this guard is dropped, so that
+/// the new inode moves with the rename.
 pub(crate) struct Arrival<'a> {
     cache: &'a Cache,
     begun: u64,
@@ -123,11 +124,12 @@ impl PagedFiles {
     }
 }
 
-/// Shares the [leases](page_cache) of an inode among the requests that wait for them.
+/// The page cache [leases](page_cache) of an inode, and the FUSE requests that wait for their end.
 #[derive(Default)]
 pub(crate) struct PagedFile {
     pub state: Mutex<Pages>,
-    /// Held while a request waits for the leases, so that later readers do not pass it.
+    /// Held by a request that waits for the page cache leases to end, so that later readers cannot
+    /// starve it.
     pub queue: tokio::sync::Mutex<()>,
     pub lease_ended: Notify,
 }
@@ -177,7 +179,8 @@ impl Cache {
         MutexGuard::map(self.view.lock(), |view| &mut view.announcer)
     }
 
-    /// Records that a reply has arrived.
+    /// Records a reply of the server, which proves that all watch events of earlier transactions
+    /// have arrived.
     pub(crate) fn reply_arrived(&self) {
         self.replies().metadata.confirm();
     }
@@ -192,13 +195,15 @@ impl Cache {
         self.replies().known_value(inode, needs_acl)
     }
 
-    /// Returns the present state of a znode if every change of it is reported, even of its ACL.
+    /// Returns the cached state of a znode, but only if the server sends watch events for all
+    /// changes, including those of ACLs.
     pub(crate) fn reported_state(&self, znode: &str) -> Option<Znode> {
         let ReplyCache { metadata, now, .. } = &mut *self.replies();
         metadata.has_all_events.then(|| metadata.state(znode, *now).cloned())?
     }
 
-    /// Starts reporting remote changes to a kernel. Only the first one counts.
+    /// Sets the kernel, and starts queueing remote changes for replay. A second call keeps the
+    /// first kernel.
     pub(crate) fn attach(&self, kernel: Arc<dyn Kernel>) {
         let _ = self.kernel.set(kernel);
         self.lock().start_announcing();
@@ -208,7 +213,7 @@ impl Cache {
         self.kernel.get()
     }
 
-    /// Lets the kernel cache replies. It must be ready for notifications.
+    /// Enables caching, here and in the kernel. The kernel must be ready for FUSE notifications.
     pub(crate) fn start_caching(&self) {
         if self.kernel().is_some() {
             self.replies().is_caching = true;
@@ -218,31 +223,33 @@ impl Cache {
     /// Makes the kernel drop cached data. Returns false if it cannot, or has forgotten the inode.
     pub(crate) fn forget(&self, what: Forget) -> bool {
         let paged = if let Forget::Attributes(inode) = what { self.paged.get(inode) } else { None };
-        // It stays locked, so that no lease begins between the check and the notification.
+        // Hold the lock, so that no page cache lease begins between the check and the invalidation.
         let pages = paged.as_ref().map(|file| file.state.lock());
         pages.as_ref().is_some_and(|pages| pages.is_resizing)
             || self.kernel().is_some_and(|kernel| kernel.forget(what).is_ok())
     }
 
-    /// Tells the kernel that a file has grown to this value. sendfile(2) and splice(2) stop at the
-    /// length that the kernel has, however old it is.
+    /// Raises a file's `i_size` to the length of `value`. sendfile(2) and splice(2) stop at
+    /// `i_size`, however stale it is.
     pub(crate) async fn extend(&self, number: u64, value: &[u8]) {
         let Some((kernel, last)) = self.kernel().zip(value.last()) else { return };
         kernel.extend(number, value.len() as u64, *last).await;
         self.view.lock().inodes.extended(number, value.len());
     }
 
-    /// Records a truncation, which the kernel applies to its length even if it is never committed.
+    /// Records a truncation, which lowers `i_size` even if it is never committed.
     pub(crate) fn truncated(&self, number: u64, length: usize) {
         self.view.lock().inodes.truncated(number, length);
     }
 
-    /// Returns the moment before a request, which determines the validity of its answer.
+    /// Returns the current moment. Take it before a request, to decide later whether the reply may
+    /// be cached.
     pub(crate) fn moment(&self) -> Moment {
         self.view.lock().replies().moment()
     }
 
-    /// Call it before the request, and drop the result while the view is unlocked.
+    /// Holds back the replay of later remote renames until the result is dropped. Call this before
+    /// sending a local change, and drop the result while the view is unlocked.
     pub(crate) fn begin_arrival(&self) -> Arrival<'_> {
         Arrival { cache: self, begun: self.view.lock().announcer.changes.begin_arrival() }
     }
@@ -281,7 +288,8 @@ impl Cache {
         self.wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
     }
 
-    /// Lets one task at a time list a directory, so that the others find its answers.
+    /// Locks a directory for listing, so that concurrent tasks find the listing in the cache
+    /// instead of requesting it too. Returns `None` after a timeout.
     async fn turn(&self, directory: &str) -> Option<Turn> {
         let turn = {
             let mut turns = self.turns.lock();
@@ -308,7 +316,7 @@ impl Cache {
         self.sweep_due.notified().await;
     }
 
-    /// Waits until [`Cache::take_removed_files`] may return some.
+    /// Waits until [`Cache::take_removed_files`] may have inodes to return.
     pub(crate) async fn file_removed(&self) {
         self.file_removed.notified().await;
     }

@@ -1,9 +1,10 @@
-//! Tracks when the entries of directories change. ZooKeeper only counts these changes.
+//! Tracks when the entries of directories change, for their `mtime`. ZooKeeper only counts these
+//! changes.
 //!
-//! A change gets the time of its event. A change that the mount did not see gets the latest
-//! possible time, such as the start of the mount. Times therefore never decrease, and a program
-//! that removes old directories never removes one that has changed recently. That is
-//! at most the time at which a server was first seen to have applied the change.
+//! A change gets the time of its watch event. A change that the mount did not see gets the latest
+//! possible time: the start of the mount, or when a server was first seen to have applied its zxid.
+//! Times therefore never decrease, and a program that removes old directories never removes one
+//! that has changed recently.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -17,16 +18,16 @@ use crate::options::limit::Limit;
 
 const DIRECTORIES_MAX: Limit = Limit::new(1 << 16, 2);
 
-/// The least time between two samples of the servers' progress.
+/// The minimum time between two samples of the zxid that the server has applied.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The number of samples at which they are thinned out.
+/// The number of zxid samples at which the older ones are thinned out.
 const SAMPLES_MAX: usize = 1024;
 
 /// The last changes of directories. Durations are times of the monotonic clock.
 pub(crate) struct DirectoryTimes {
-    /// By the hash of the path, since paths can be very long, and with the number of the last use.
-    /// They outlive a walk, so an allocation for each would keep its pages from the system.
+    /// Each directory's last change and LRU counter, by the hash of its path. Entries outlive a
+    /// tree walk, so allocating a path for each would fragment the heap.
     directories: HashMap<u64, (LastChange, u64)>,
     uses: u64,
     /// Changes before this time may be missing in `directories`.
@@ -38,7 +39,7 @@ pub(crate) struct DirectoryTimes {
 #[derive(Clone, Copy, Default)]
 struct LastChange {
     at: Duration,
-    /// Whether `at` is later than the change that `pzxid` and `mtime` describe.
+    /// Whether a watch event has set `at` since `pzxid` and `mtime` were last computed.
     is_pending: bool,
     /// The transaction of the last event, if the server has sent it.
     reported: Option<Zxid>,
@@ -73,7 +74,8 @@ impl DirectoryTimes {
             return;
         }
         if self.samples.len() >= SAMPLES_MAX {
-            // A time may then be too late by a sixteenth of its age.
+            // After thinning, the estimated time of a zxid is late by at most a sixteenth of its
+            // age.
             let mut next = now;
             for index in (1..self.samples.len()).rev() {
                 match next - self.samples[index - 1].1 < (now - next) / 16 {
@@ -149,7 +151,7 @@ impl DirectoryTimes {
         let mut uses: Vec<_> = self.directories.values().map(|(_, used)| *used).collect();
         let newest = *uses.select_nth_unstable(self.directories.len() / 8).1;
         for (_, (dropped, _)) in self.directories.extract_if(|_, (_, used)| *used <= newest) {
-            // Times are rounded to milliseconds, which must not make the next one earlier.
+            // Add a millisecond, so that rounding cannot move an evicted directory's `mtime` back.
             self.complete_since = self.complete_since.max(dropped.at + Duration::from_millis(1));
         }
     }

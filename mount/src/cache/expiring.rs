@@ -1,20 +1,20 @@
-//! Invalid names that the kernel has not expired yet. Expiring a name waits for requests in its
-//! directory, so one task for each directory does it.
+//! Stale dentries that the kernel has not expired yet. Expiring a dentry waits for the requests in
+//! its directory, so each directory gets its own task.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
 #[derive(Debug, Default)]
 pub(crate) struct Expiring {
-    /// The names by directory. A directory stays here until its task has ended.
+    /// The dentries to expire, by parent inode. A directory stays here until its task has ended.
     names: BTreeMap<u64, Vec<String>>,
-    /// The names that the task of each directory is expiring.
+    /// The dentries that the task of each directory is expiring.
     taken: BTreeMap<u64, Vec<String>>,
     /// The directories that have no task yet.
     waiting: Vec<u64>,
 }
 
 impl Expiring {
-    /// Adds a name in a directory.
+    /// Queues a dentry to be expired.
     pub(crate) fn add(&mut self, directory: u64, name: String) {
         let entry = self.names.entry(directory);
         if let Entry::Vacant(_) = entry {
@@ -23,12 +23,12 @@ impl Expiring {
         entry.or_default().push(name);
     }
 
-    /// Returns whether the kernel may still use an invalid name in a directory.
+    /// Returns whether the kernel may still use a stale dentry in a directory.
     pub(crate) fn has(&self, directory: u64) -> bool {
         self.names.contains_key(&directory)
     }
 
-    /// Returns the number of directories with such names.
+    /// Returns the number of directories with stale dentries.
     pub(crate) fn directories(&self) -> usize {
         self.names.len()
     }
@@ -38,7 +38,7 @@ impl Expiring {
         self.waiting.pop()
     }
 
-    /// Returns the names of a directory to expire now. `None` ends the work on it.
+    /// Returns the dentries of a directory to expire now. `None` ends the directory's task.
     pub(crate) fn take(&mut self, directory: u64) -> Option<Vec<String>> {
         let names = std::mem::take(self.names.get_mut(&directory)?);
         if names.is_empty() {
@@ -50,7 +50,7 @@ impl Expiring {
         Some(names)
     }
 
-    /// Returns the names that may not have expired yet, with their directories.
+    /// Returns the dentries that may not have expired yet, as parent inode and name.
     pub(crate) fn pending(&self) -> Vec<(u64, String)> {
         let pending = self
             .names

@@ -1,12 +1,13 @@
-//! The inodes that the kernel holds: numbers, names, znodes and lookup counts. A state machine
-//! without I/O; the caller passes the servers' answers.
+//! The inodes that the kernel holds: numbers, dentries, znodes and lookup counts. A state machine
+//! without I/O; the caller passes the servers' replies.
 //!
-//! An inode is identified by its name (the parent's inode and the file name), by what it shows of
-//! the znode, and by the transaction that created the znode, so a recreated znode has another
-//! inode. A rename keeps the inode, and [`numbers`] keeps its number after the kernel has forgotten it.
+//! An inode is identified by its dentry (parent inode and file name), by its shape (file,
+//! directory, `@data` and so on), and by the czxid, so a recreated znode has another inode. A
+//! rename keeps the inode, and [`numbers`] keeps its number after the kernel has forgotten it.
 //!
 //! An inotify watch holds its inode, but not the directories above it. So a directory stays here
-//! after the kernel has forgotten it, for as long as it leads to another inode, or would come back as a file.
+//! after the kernel's `FORGET` while it is an ancestor of another inode. It also stays if it has
+//! data and no children, since a new lookup would show that znode as a file.
 
 #[cfg(any(test, feature = "harness"))]
 mod agreement;
@@ -32,7 +33,7 @@ pub(crate) use lifecycle::Replacement;
 use numbers::derive_number;
 pub(crate) use numbers::number_to_store;
 
-/// Each change hashes its path a dozen times.
+/// A map with a fast hasher, since each change hashes its path a dozen times.
 type FastMap<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
 
 /// The inode number of the root.
@@ -61,33 +62,35 @@ pub(crate) struct Inode {
     /// The inode number of the parent directory, or its own for the root.
     pub parent: u64,
     pub name: Arc<str>,
-    /// The part of the znode that it shows.
+    /// How the inode presents its znode: as a file, a directory, `@data` and so on.
     pub shape: Shape,
     pub path: Arc<str>,
     /// The last known state of the znode.
     pub znode: Znode,
-    /// Whether the znode exists. The kernel may have the inode open after its deletion.
+    /// Whether the inode is still the file at its path. It may stay open after its znode's
+    /// deletion.
     pub lifecycle: Lifecycle,
     /// Distinguishes inodes with the same number: the transaction that created the first znode of
     /// the inode.
     pub generation: u64,
     /// The moment of the listing that the kernel may have cached.
     pub listed: Option<Moment>,
-    /// The shortest length that the kernel may have for it.
+    /// A lower bound of the kernel's `i_size`.
     pub shortest: usize,
-    /// Whether a program has looked it up, not only the replay helper.
+    /// Whether a program has looked the inode up, not only the replay helper.
     pub is_accessed: bool,
-    /// The last transaction before the latest reported change.
+    /// The zxid just before the latest watch event about the znode or its list of children.
     changed_after: Option<Zxid>,
     openings: retired::Openings,
     /// How many remote renames of this file the helper has not replayed. Until it has, inotify
     /// reports the writes of older descriptors under the old name.
     pub(super) unreplayed_renames: u32,
-    /// Whether its state is from an earlier session, so that a restore may have undone it.
+    /// Whether `znode` was read in an expired session. The tree may have been restored from a
+    /// backup since, so a reply with older zxids is accepted.
     may_go_back: bool,
     /// The number of lookups that the kernel has not forgotten.
     lookups: u64,
-    /// When the kernel has last got its attributes; `None` if that was before a take-over.
+    /// When the kernel last got the inode's attributes; `None` if that was before a take-over.
     pub(super) shown_at: Option<Duration>,
 }
 
@@ -119,15 +122,16 @@ impl Inode {
         self.znode.stat.czxid
     }
 
-    /// Returns whether its file may not exist yet in an answer as of this transaction. Any change of
-    /// a directory's data may have created `@data`.
+    /// Returns whether the file may have been created after `zxid`. Any change of a directory's
+    /// data may have created `@data`.
     pub(crate) fn is_created_after(&self, zxid: Zxid) -> bool {
         let Stat { czxid, mzxid, .. } = self.znode.stat;
         let created = if self.shape == Shape::Data { mzxid } else { czxid };
         created > zxid && !self.may_go_back
     }
 
-    /// Returns its znode for a change.
+    /// Returns the path and identity of the znode, so that a change cannot hit a later znode at the
+    /// same path.
     pub(crate) fn target(&self) -> Target {
         Target::new(self.path.clone(), &self.znode.stat)
     }
@@ -136,7 +140,8 @@ impl Inode {
         self.lifecycle.is_live()
     }
 
-    /// Returns whether a remote change has made its name mean something else, or nothing.
+    /// Returns whether another client has removed or replaced the file, or has made it a directory
+    /// by adding a child.
     pub(crate) fn has_lost_its_name(&self) -> bool {
         self.lifecycle.is_gone() || self.shape.is_leaf() && self.znode.stat.num_children > 0
     }
@@ -150,18 +155,20 @@ impl Inode {
         usize::try_from(self.znode.stat.data_length).unwrap_or(0)
     }
 
-    /// Returns the czxid if this is a directory under the znode's own name, for [`Znode::shape`].
+    /// Returns the czxid if this is a directory without a suffix. [`Znode::shape`] then keeps
+    /// showing that znode as a directory.
     pub(crate) fn held_directory(&self) -> Option<Zxid> {
         (self.shape == Shape::Directory).then_some(self.czxid())
     }
 
-    /// Returns whether programs may watch its entries, or have cached them.
+    /// Returns whether this is a directory that a program has looked up, and so may watch or have
+    /// listed.
     pub(crate) fn is_accessed_directory(&self) -> bool {
         self.is_accessed && self.shape.is_directory()
     }
 
-    /// Returns whether the last known state lacks a change that was reported, or may lack some that
-    /// were not.
+    /// Returns whether `znode` may be stale: a watch event is newer, the stat was only inferred
+    /// from a rename, or the inode is a directory that the mount need not follow.
     pub(crate) fn is_outdated(&self) -> bool {
         self.has_changed()
             || self.knowledge() != Knowledge::Described
@@ -172,18 +179,20 @@ impl Inode {
         self.changed_after.is_some_and(|after| after >= self.existed_at())
     }
 
-    /// Returns whether it is a directory that may have data and no children.
+    /// Returns whether this directory may have data and no children, so that a new lookup would
+    /// show it as a file.
     fn may_lose_its_type(&self) -> bool {
         self.shape == Shape::Directory && (self.has_changed() || self.znode.shape(None).is_leaf())
     }
 
-    /// Returns whether it is forgotten, and may stay only because its present state is unknown.
+    /// Returns whether the kernel has forgotten the inode and its znode has changed since it was
+    /// read. Such a directory stays in the table in case it has only data left.
     pub(crate) fn is_changed_and_forgotten(&self) -> bool {
         self.lookups == 0 && self.has_changed() && !self.is_root()
     }
 
-    /// Updates the znode unless the state is outdated, since concurrent requests may be answered in
-    /// another order.
+    /// Stores a state of the znode unless a newer one is known. Concurrent requests may complete
+    /// out of order.
     fn see(&mut self, znode: Znode) {
         let held = &self.znode.stat;
         let seen = &znode.stat;
@@ -204,22 +213,24 @@ impl Inode {
 pub(crate) struct InodeTable {
     inodes: FastMap<u64, Inode>,
     remembered: numbers::Remembered,
-    /// By directory, the inode last returned for each name.
+    /// The dentries: by parent inode and name, the inode that the last lookup returned.
     names: FastMap<u64, FastMap<Arc<str>, u64>>,
     /// By path, the inodes that show a znode.
     paths: FastMap<Arc<str>, Vec<u64>>,
-    /// The same paths in order, to find those below a directory.
+    /// The keys of `paths` in order, to find those below a directory.
     sorted_paths: BTreeSet<Arc<str>>,
-    /// By directory and name, the inodes whose [`former_names`] from there are still to be replayed.
+    /// By old parent and name, the inodes whose remote rename is still to be replayed; see
+    /// [`former_names`].
     former: FastMap<(u64, Arc<str>), u64>,
     /// The inodes that are [`retired`].
     retired: BTreeSet<u64>,
-    /// The files that have lost their znode since this was last emptied.
+    /// The files whose znodes were removed, until the task that evicts their inodes takes them.
     pub(super) removed_files: BTreeSet<u64>,
 }
 
 impl InodeTable {
-    /// Creates a table with only the root, which is read before it is shown.
+    /// Creates a table with only the root. The root's state is a placeholder until its znode is
+    /// read.
     pub(super) fn new() -> InodeTable {
         let mut table = InodeTable::default();
         let root = Znode { acl: Acl::open().into(), ..Znode::default() };
@@ -244,12 +255,12 @@ impl InodeTable {
         inodes.filter(|inode| inode.is_live())
     }
 
-    /// Returns how a znode is shown under its own name.
+    /// Returns the shape of a znode's inode, not counting `NAME@dir` and `@data`.
     pub(crate) fn shown_shape(&self, znode: &str) -> Option<Shape> {
         self.at_path(znode).map(|inode| inode.shape).find(Shape::is_name)
     }
 
-    /// Records that a program has accessed an inode. Returns it if that is the first time.
+    /// Records that a program has accessed an inode. Returns the inode on the first access only.
     pub(super) fn access(&mut self, number: u64) -> Option<&Inode> {
         let inode = self.inodes.get_mut(&number).filter(|inode| !inode.is_accessed)?;
         inode.is_accessed = true;
@@ -293,7 +304,7 @@ impl InodeTable {
         let range = (Bound::Unbounded, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
         let paths: Vec<_> = self.sorted_paths.range::<str, _>(range).rev().take(count).collect();
         *cursor = paths.get(count - 1).map(|last| Arc::clone(last));
-        // `@data` has the path of its directory, and comes after it.
+        // Reversed, so that `@data` precedes its directory, which has the same path.
         let inodes = paths.into_iter().filter_map(|path| self.paths.get(path));
         inodes.flat_map(|numbers| numbers.iter().rev().copied()).collect()
     }
@@ -303,7 +314,8 @@ impl InodeTable {
         self.paths.contains_key(path)
     }
 
-    /// Records that a transaction has deleted the znode at a path, and has written no other.
+    /// Records that the znode at a path was deleted by a transaction that wrote nothing, and so was
+    /// no rename.
     pub(super) fn removed(&mut self, path: &str) {
         for number in self.paths.get(path).into_iter().flatten() {
             if let Some(inode) = self.inodes.get_mut(number) {
@@ -319,7 +331,7 @@ impl InodeTable {
         }
     }
 
-    /// Frees the space of forgotten inodes if they were most.
+    /// Frees unused capacity if the table is less than a quarter full.
     pub(super) fn shrink(&mut self) {
         if self.inodes.len() < self.inodes.capacity() / 4 {
             self.inodes.shrink_to_fit();
@@ -334,7 +346,7 @@ impl InodeTable {
         let mut names = Vec::new();
         let mut inode = self.get(number)?;
         while inode.number != ROOT {
-            // Former and present names together may form a circle.
+            // Dentries from before and after pending renames may form a cycle of parents.
             if !(self.is_named(inode) || self.has_former_name(inode)) || names.len() > self.len() {
                 return None;
             }
@@ -345,13 +357,14 @@ impl InodeTable {
         Some(names.join("/"))
     }
 
-    /// Removes the name of an inode after a remote change. With `lives_on` the znode still exists
-    /// but is shown as something else.
+    /// Detaches the dentry of an inode after a remote change. With `lives_on` the inode stays live,
+    /// because its znode still exists with another type or name.
     pub(crate) fn vanish(&mut self, number: u64, lives_on: bool) {
         if lives_on { self.detach(number) } else { self.end(number, Lifecycle::remove) }
     }
 
-    /// Records a deletion that a reply has shown.
+    /// Marks an inode as deleted although no replay has unlinked it. Its watchers still need
+    /// `IN_DELETE_SELF`.
     fn displace(&mut self, number: u64) {
         self.end(number, Lifecycle::displace);
     }
@@ -362,7 +375,8 @@ impl InodeTable {
         self.displace_retired(path, zxid);
     }
 
-    /// Like [`InodeTable::displace_within`], except for the inodes that a replay removes by name.
+    /// Like [`InodeTable::displace_within`], except for the inodes that the replay helper can
+    /// unlink through their dentry.
     pub(crate) fn displace_unreachable(&mut self, path: &str, zxid: Zxid) {
         let is_reachable = |it: &Inode| {
             *it.path == *path
@@ -386,7 +400,8 @@ impl InodeTable {
         }
     }
 
-    /// Returns the deleted inodes at a path that no replay has removed, each only once.
+    /// Returns the deleted inodes at a path whose watchers still need `IN_DELETE_SELF`, each only
+    /// once.
     pub(crate) fn take_displaced(&mut self, path: &str) -> Vec<(u64, Shape)> {
         let take = |number: &u64| {
             let inode = self.inodes.get_mut(number)?;
@@ -424,7 +439,8 @@ impl InodeTable {
         }
     }
 
-    /// Lets the next state of each znode be older than the known one.
+    /// Accepts older zxids in the next state of each znode, since the tree may have been restored
+    /// from a backup.
     pub(super) fn expect_restore(&mut self) {
         self.inodes.values_mut().for_each(|inode| inode.may_go_back = true);
     }
@@ -434,14 +450,15 @@ impl InodeTable {
         self.inodes.len()
     }
 
-    /// Returns how a znode is shown under its own name in a directory.
+    /// Returns whether a lookup shows a znode as a file, a link or a directory. A directory stays
+    /// one while its inode is in the table.
     pub(crate) fn shape_of(&self, parent: u64, name: &str, znode: &Znode) -> Shape {
         znode.shape(self.find(parent, name).and_then(Inode::held_directory))
     }
 
-    /// Returns the inode for a lookup that the kernel is about to get, and counts the lookup.
-    /// Another znode or shape with the same name is another inode. If a successor has overtaken the
-    /// answer, that keeps the name, and the returned inode is already deleted.
+    /// Returns the inode for a `LOOKUP` reply, and increments its lookup count. Another znode or
+    /// shape with the same name is another inode. If the dentry already belongs to a later znode at
+    /// the same path, it is left alone, and the returned inode is marked as deleted.
     pub(super) fn add_lookup(
         &mut self,
         dentry: Dentry,
@@ -481,8 +498,8 @@ impl InodeTable {
         self.inodes.insert(number, inode);
     }
 
-    /// Returns a new inode for a znode that no longer exists, and counts its lookup. Neither its
-    /// name nor its path leads to it, so it displaces no successor.
+    /// Returns a new inode for a znode that no longer exists, and counts its lookup. The inode is
+    /// indexed by neither dentry nor path, so a later znode at the same path is unaffected.
     pub(crate) fn add_placeholder(&mut self, dentry: Dentry, shape: Shape, path: &str) -> &Inode {
         let number = self.free_number(derive_number(dentry, shape, Zxid(-1)));
         self.insert_gone(Inode::new(number, dentry, shape, path.into(), Znode::default()))
@@ -501,8 +518,8 @@ impl InodeTable {
         others.filter_map(|other| self.get(*other)).any(|inode| inode.shape.is_directory())
     }
 
-    /// Forgets `lookups` of an inode. Returns the inodes that have left the table: itself if these
-    /// were the last, and the forgotten directories that have led only to it.
+    /// Processes a `FORGET`. Returns the inodes that have left the table: this one if its lookup
+    /// count is zero, and the forgotten ancestors that were kept only for it.
     pub(super) fn forget(&mut self, number: u64, lookups: u64) -> Vec<Inode> {
         if let Some(inode) = self.inodes.get_mut(&number) {
             inode.lookups = inode.lookups.saturating_sub(lookups);
@@ -533,8 +550,8 @@ impl InodeTable {
         Some(forgotten)
     }
 
-    /// Returns the directories that the table lacks although it has entries of them. Mounts of 0.3
-    /// hand over such tables.
+    /// Returns the directories that are not in the table although their entries are. That happens
+    /// after a take-over from version 0.3.
     pub(super) fn missing_directories(&self) -> BTreeSet<String> {
         let lacking = self.names.iter().filter(|(parent, _)| self.get(**parent).is_none());
         let entries = lacking.filter_map(|(_, names)| self.get(*names.values().next()?));
@@ -548,7 +565,7 @@ impl InodeTable {
         match seen {
             _ if !inode.is_live() => {}
             Some(znode) if number == ROOT || inode.is(&znode.stat) => inode.see(znode),
-            // A late answer about the path that it had before.
+            // A late reply about the znode that the inode had before a rename.
             Some(znode)
                 if inode.was_renamed()
                     && !inode.may_go_back
@@ -560,43 +577,44 @@ impl InodeTable {
     /// Records the stat after a write to an inode's znode, or of a newer value that was read.
     pub(crate) fn keep_stat_of(&mut self, number: u64, content: &Content) {
         let Some(known) = self.get(number).map(|inode| &inode.znode) else { return };
-        // The version belongs to the cached ACL, which may be outdated.
+        // Keep the `aversion` of the cached ACL, so that an outdated ACL does not look current.
         let stat = Stat { aversion: known.stat.aversion, ..content.stat };
         let znode = Znode { stat, acl: known.acl.clone(), null_data: Some(content.data.is_none()) };
         self.update(number, Some(znode));
     }
 
-    /// Records that the kernel gets a listing read at this moment, or `None` if it is unknown which
-    /// one it has cached.
+    /// Records the moment at which the kernel's cached listing of a directory was read; `None` if
+    /// unknown.
     pub(crate) fn listed(&mut self, number: u64, taken: Option<Moment>) {
         if let Some(inode) = self.inodes.get_mut(&number) {
             inode.listed = taken;
         }
     }
 
-    /// Records that the kernel may have only this length for a file.
+    /// Records that a file's `i_size` may be as small as `length`.
     pub(super) fn truncated(&mut self, number: u64, length: usize) {
         if let Some(inode) = self.inodes.get_mut(&number) {
             inode.shortest = inode.shortest.min(length);
         }
     }
 
-    /// Records that the kernel has at least this length for a file.
+    /// Records that a file's `i_size` is at least `length`.
     pub(super) fn extended(&mut self, number: u64, length: usize) {
         if let Some(inode) = self.inodes.get_mut(&number) {
             inode.shortest = length.min(inode.length());
         }
     }
 
-    /// Removes a name after a local change, and returns the number of its inode if the kernel holds
-    /// it.
+    /// Removes a dentry after a local change, and returns the number of its inode if the kernel
+    /// holds it.
     pub(crate) fn unlink(&mut self, parent: u64, name: &str) -> Option<u64> {
         let number = self.find(parent, name)?.number;
         self.end(number, Lifecycle::unlink);
         Some(number)
     }
 
-    /// Detaches an inode whose file has left its path, and makes the transition that says why.
+    /// Detaches the dentry of a removed or replaced file, and applies `transition` to its
+    /// lifecycle.
     fn end(&mut self, number: u64, transition: fn(&mut Lifecycle)) {
         self.detach(number);
         let Some(inode) = self.inodes.get_mut(&number).filter(|it| !it.is_root()) else { return };
@@ -622,10 +640,9 @@ impl InodeTable {
         }
     }
 
-    /// Renames an inode and replaces any inode with the new name. `created` contains the new stats
-    /// of the moved znodes. They were created again or, if a file replaced another one's data, the
-    /// target remains with its own `acl`. Returns the number of the replaced inode if the kernel
-    /// holds it.
+    /// Applies a local rename, and returns the replaced inode if the kernel holds one. `created`
+    /// has the stats of the znodes at their new paths. `acl` is the target's ACL if the rename has
+    /// only set the data of an existing znode.
     pub(crate) fn rename(
         &mut self,
         from: Dentry,
@@ -663,7 +680,8 @@ impl InodeTable {
         replaced
     }
 
-    /// Records the ACL in a state of a znode, unless a newer one is known.
+    /// Copies the ACL from a watch event to the znode's inodes, unless they have a newer
+    /// `aversion`.
     pub(super) fn acl_reported(&mut self, path: &str, state: &Znode) {
         for number in self.paths.get(path).into_iter().flatten() {
             if let Some(Inode { znode, lifecycle, .. }) = self.inodes.get_mut(number)
@@ -691,7 +709,7 @@ impl InodeTable {
     pub(crate) fn exchange(&mut self, one: Dentry, other: Dentry) {
         let inodes = [one, other].map(|Dentry { parent, name }| self.find(parent, name).cloned());
         let [Some(first), Some(second)] = inodes else { return };
-        // The znodes keep their places, and only the numbers are exchanged.
+        // Each inode takes the other's dentry and znode, and keeps its number.
         for (inode, place) in [(first.clone(), second.clone()), (second, first)] {
             let number = inode.number;
             let Inode { parent, name, path, znode, .. } = place;

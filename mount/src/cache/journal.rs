@@ -1,6 +1,6 @@
-//! Recently changed znodes. An answer that was requested before a change and arrives after it must
-//! not be cached. A state machine without I/O and with bounded memory; changes that it has
-//! forgotten count as changed.
+//! Recently changed znodes. A reply that was requested before a change and arrives after it must
+//! not be cached. A state machine without I/O and with bounded memory: for a moment older than the
+//! journal, every znode counts as changed.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -38,7 +38,7 @@ pub(crate) struct Journal {
     /// The number of changes so far.
     clock: u64,
     latest: VecDeque<Touched>,
-    /// Whether answers may be old, so that everything counts as changed.
+    /// Whether `-o stale` is answering requests, so that every znode counts as changed.
     is_stale: bool,
 }
 
@@ -56,8 +56,8 @@ impl Journal {
         self.push(znode, Kind::Written);
     }
 
-    /// Records a deletion, which counts as a change of all names in the znode: a filtered watch
-    /// does not report those of its successor.
+    /// Records a deletion, which counts as a change of all the znode's children: a filtered watch
+    /// does not report the children of a later znode at the same path.
     pub(crate) fn deleted(&mut self, znode: &str) {
         self.push(znode, Kind::Deleted);
     }
@@ -78,13 +78,13 @@ impl Journal {
         self.clock += 1;
     }
 
-    /// Records that changes are no longer reported. Everything requested before counts as changed.
+    /// Records that watch events may be missing, so that no reply to an earlier request is cached.
     pub(crate) fn interrupt(&mut self) {
         self.latest.clear();
         self.clock += 1;
     }
 
-    /// Records whether answers may be old from now on.
+    /// Records whether `-o stale` answers requests from now on.
     pub(crate) fn set_stale(&mut self, is_stale: bool) {
         self.is_stale = is_stale;
         self.interrupt();
@@ -102,14 +102,15 @@ impl Journal {
         self.changes(since, directory).is_some_and(|mut changes| !changes.any(deletes))
     }
 
-    /// Returns the current moment if the only change since was the caller's own, whose event
-    /// precedes its reply. The znode is known as of that moment. Earlier ACLs do not matter.
+    /// Returns the current moment if a znode has changed exactly once after `since`. That change is
+    /// the caller's own, whose echo precedes its reply, so the reply may be cached. ACL changes
+    /// before it are ignored.
     pub(crate) fn after_own(&self, since: Moment, znode: &str) -> Option<Moment> {
         let changes = self.changes(since, znode)?.skip_while(|it| it.kind == Kind::Acl);
         (changes.count() == 1).then_some(self.now())
     }
 
-    /// Like [`Journal::after_own`], if later ACLs do not matter either.
+    /// Like [`Journal::after_own`], but ignores all ACL changes.
     pub(crate) fn after_own_value(&self, since: Moment, znode: &str) -> Option<Moment> {
         let changes = self.changes(since, znode)?.filter(|it| it.kind != Kind::Acl);
         (changes.count() == 1).then_some(self.now())
@@ -131,7 +132,8 @@ impl Journal {
         }))
     }
 
-    /// Creates the journal that follows another one, whose moments count as outdated.
+    /// Creates the journal for a take-over. All moments up to the predecessor's `last` count as
+    /// outdated.
     pub(crate) fn after(last: Moment) -> Journal {
         Journal { clock: last.0 + 1, ..Journal::default() }
     }
@@ -182,7 +184,8 @@ mod tests {
         assert_eq!(journal.after_own(before, "/b"), None);
     }
 
-    /// Other values would make changed directories look old after a take-over.
+    /// Directory times are saved by path hash, so another hash function would lose them in a
+    /// take-over.
     #[test]
     fn hashes_are_those_that_earlier_releases_have_saved() {
         let hashes = ["/a", "/a/path/of/more/than/sixteen/bytes"].map(hash);

@@ -28,7 +28,7 @@ impl DirectoryEntry {
 /// The number of entries whose types are requested first. A program may read no further.
 const FIRST_BATCH: Limit = Limit::new(512, 1);
 
-/// The number of entries whose types are requested at once after that.
+/// The number of entries whose types are requested at once after the first batch.
 const BATCH: Limit = Limit::new(1 << 14, 2);
 
 /// A directory entry.
@@ -44,9 +44,9 @@ pub(crate) struct Item {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryKind {
     Unknown,
-    /// It was deleted since the names were read.
+    /// The entry was deleted after the directory was listed.
     Gone,
-    /// Its shape and inode number.
+    /// The entry's shape and inode number.
     Known(Shape, u64),
 }
 
@@ -55,7 +55,7 @@ pub(crate) enum EntryKind {
 pub(crate) struct DirectoryListing {
     /// The entries except `.` and `..`.
     pub items: Vec<Item>,
-    /// When they were requested.
+    /// The moment at which the names were requested.
     pub taken: Option<Moment>,
 }
 

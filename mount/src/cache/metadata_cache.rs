@@ -1,10 +1,10 @@
-//! The states of znodes and the names in directories, which events keep up to date. It answers only
-//! what a request would have returned at the time of the last reply. A state machine without I/O,
-//! bounded in entries, least recently used directory first out.
+//! Caches the stats and ACLs of znodes and the names in directories. Watch events keep them up to
+//! date. The cache returns only what a request would have returned at the time of the last reply. A
+//! state machine without I/O, which evicts the least recently used directory when full.
 //!
-//! It holds only znodes that the mount may read, in directories that the connection follows. What an
-//! event has changed is answered after the next reply, which proves that all events of the
-//! transaction have arrived.
+//! It holds only znodes that the mount may read, in directories that the connection follows. An
+//! entry that an event has changed is served only after the next reply, which proves that all
+//! events of the transaction have arrived.
 
 #[cfg(test)]
 mod tests;
@@ -24,20 +24,21 @@ use crate::tree::{Content, Znode, count_child};
 /// How long an ACL counts as current if no event reports its changes.
 pub(crate) const ACL_VALIDITY: Duration = Duration::from_secs(1);
 
-/// The memory of a directory, as a number of names.
+/// The memory overhead of a cached directory, in units of one cached name.
 const DIRECTORY_COST: usize = 4;
 
 /// The last known state of a znode.
 pub(super) struct Entry {
     pub znode: Znode,
-    /// When a server has last shown its ACL.
+    /// When a server last sent or confirmed the znode's ACL.
     seen: Duration,
-    /// The number of replies from which it may be answered.
+    /// The entry may be served once the count of replies has reached this value.
     confirmed_by: u64,
     pub is_directory: bool,
-    /// Whether its children are reported. Otherwise only a change of its file type is.
+    /// Whether the mount follows this directory. Otherwise a change of its children causes a watch
+    /// event only if it changes the file type.
     pub is_followed: bool,
-    /// Whether an event has reported a change without describing it.
+    /// Whether the znode has changed and no watch event has carried its new state.
     is_outdated: bool,
 }
 
@@ -46,9 +47,10 @@ type Entries = BTreeMap<Box<str>, Option<Box<Entry>>>;
 #[derive(Default)]
 struct Directory {
     entries: Entries,
-    /// The cversion at which these are all names. A missed change leaves it too low for good.
+    /// The cversion at which `entries` is the complete listing. After a missed change it stays
+    /// below the znode's cversion, so the listing is not used.
     listed: Option<i32>,
-    /// Whether no request has needed it since the last [`MetadataCache::trim`].
+    /// Whether no request has needed the directory since the last [`MetadataCache::trim`].
     is_unused: bool,
 }
 
@@ -56,19 +58,20 @@ pub(crate) struct MetadataCache {
     directories: LruCache<Box<str>, Directory>,
     entries: usize,
     pub(super) entries_max: usize,
-    /// What was known before a restart. New entries free it piece by piece, since freeing all at
-    /// once would delay the reconnection.
+    /// Dropped directories whose memory is not freed yet. Each insertion frees a little, since
+    /// freeing all at once would delay a reconnection.
     discarded: Vec<Directory>,
-    /// What was known when the connection was lost, until there is another.
+    /// The cache as it was when the connection was lost, kept until the reconnection.
     before_outage: Option<Box<MetadataCache>>,
     replies: u64,
-    /// Whether the server reports changes of ACLs and of hidden children.
+    /// Whether the server also reports changes of ACLs, and of children that the mount may not
+    /// read.
     pub(super) has_all_events: bool,
     /// Most znodes have the same ACL as their neighbors, and share its memory.
     last_acl: Arc<[Acl]>,
 }
 
-/// Returns the directory and the name of a znode. The root has a directory of its own.
+/// Returns the directory and the name of a znode. The root's directory is the empty string.
 fn place(znode: &str) -> (&str, &str) {
     (path::parent(znode).unwrap_or_default(), path::name(znode))
 }
@@ -87,7 +90,7 @@ impl MetadataCache {
         }
     }
 
-    /// Forgets every present state.
+    /// Empties the cache, except for the copy that serves stat(2) in an outage.
     pub(super) fn restart(&mut self) {
         let old = self.take();
         self.discard(old);
@@ -105,7 +108,7 @@ impl MetadataCache {
         self.discarded.extend(old.directories.into_iter().map(|(_, directory)| directory));
     }
 
-    /// Leaves all states to [`MetadataCache::last_known`].
+    /// Sets the cache's contents aside, so that only [`MetadataCache::last_known`] returns them.
     pub(super) fn begin_outage(&mut self) {
         if self.before_outage.is_none() {
             self.before_outage = Some(Box::new(self.take()));
@@ -179,7 +182,7 @@ impl MetadataCache {
         (seen + ACL_VALIDITY).saturating_sub(now)
     }
 
-    /// Returns whether a request would add nothing to an entry.
+    /// Returns whether an entry is up to date, including its ACL and its count of children.
     pub(super) fn is_current(&self, entry: &Entry, now: Duration) -> bool {
         !entry.is_outdated
             && (entry.is_followed || !entry.is_directory)
@@ -193,7 +196,8 @@ impl MetadataCache {
         self.is_current(entry, now).then_some(&entry.znode)
     }
 
-    /// Returns a state of a znode that has its present data and file type.
+    /// Returns a cached state whose data and file type are current. Its ACL and its count of
+    /// children may be stale.
     pub(super) fn kind(&self, znode: &str) -> Option<&Znode> {
         Some(&self.confirmed(znode)?.znode)
     }
@@ -232,7 +236,7 @@ impl MetadataCache {
         known.listed.map(|_| known.entries.len())
     }
 
-    /// Returns the names in a directory that follow a name, and then those that precede it.
+    /// Returns the other names in a directory, starting after `name` and wrapping around.
     pub(super) fn around<'a>(
         &'a self,
         directory: &str,
@@ -253,7 +257,8 @@ impl MetadataCache {
         }
         znode.acl = self.last_acl.clone();
         let is_directory = znode.shape(None).is_directory();
-        // A late answer may precede the following, and lack children that no event has reported.
+        // A late reply may date from before the directory was followed, and lack children that no
+        // watch event has reported.
         let was_followed = |old: &Entry| {
             let Stat { czxid, pzxid, .. } = old.znode.stat;
             old.is_followed && czxid == znode.stat.czxid && pzxid <= znode.stat.pzxid
@@ -269,7 +274,8 @@ impl MetadataCache {
         self.insert(path, Some(Box::new(entry)));
     }
 
-    /// Records the present value of a file, whose stat may prove that the ACL is unchanged.
+    /// Refreshes a file's entry from a `getData` reply, if the `aversion` proves the cached ACL
+    /// current.
     pub(super) fn keep_content(&mut self, path: &str, content: &Content, now: Duration) {
         let stat = content.stat;
         if let Some(Entry { znode: old, .. }) = self.entry(path)
@@ -312,7 +318,7 @@ impl MetadataCache {
         removed
     }
 
-    /// Counts the names that were added to a directory, which may be new too.
+    /// Accounts for `added` new names, and evicts directories until the cache fits its budget.
     fn make_room(&mut self, added: usize) {
         self.entries += added;
         self.free(added + DIRECTORY_COST);
@@ -323,7 +329,8 @@ impl MetadataCache {
         }
     }
 
-    /// Records that a reply has arrived.
+    /// Counts a reply of the server, after which the entries that watch events have changed may be
+    /// served.
     pub(super) fn confirm(&mut self) {
         self.replies += 1;
     }
@@ -343,7 +350,8 @@ impl MetadataCache {
         }
     }
 
-    /// Processes an event, which may describe the znode after the whole transaction.
+    /// Applies a watch event. `state` is the znode after the whole transaction, if the event
+    /// carries it.
     pub(super) fn reported(&mut self, change: &ZnodeChange, state: Option<Znode>, now: Duration) {
         let (directory, name) = place(&change.path);
         if change.is_of_names() {
@@ -375,7 +383,8 @@ impl MetadataCache {
         let next_reply = self.replies + 1;
         let Some(Some(entry)) = self.slot(directory) else { return };
         let stat = &mut entry.znode.stat;
-        // A description from the same transaction has counted the child already.
+        // If an event of the same transaction has carried the directory's stat, that includes the
+        // child.
         match change.zxid.filter(|zxid| entry.is_followed && stat.mzxid < *zxid) {
             Some(zxid) => {
                 count_child(stat, change.kind == ZnodeChangeKind::Created, Some(zxid));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-/// How long a reader can hold up others.
+/// How long a reader of the page cache can block readers of another value.
 const LEASE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Lease {
@@ -20,15 +20,16 @@ pub(crate) struct Lease {
 
 #[derive(Default)]
 pub(crate) struct Pages {
-    /// The value of all leases. It is kept only as long as they are.
+    /// The value that all leaseholders are reading. It is dropped with the last lease.
     value: Bytes,
     leases: Vec<Lease>,
     /// `i_size`, if it is known.
     pub kernel_length: Option<usize>,
     /// The length of the value of which the kernel may have pages; 0 without any.
     pub cached_length: usize,
-    /// Whether `i_size` may be too large for the leases. A short read then corrects it, unless the
-    /// attributes are invalidated meanwhile. So they are not cached, and need no invalidation.
+    /// Whether `i_size` may exceed the leased value's length. A short read then corrects `i_size`,
+    /// unless the attributes are invalidated meanwhile. So while this is set, the attributes are
+    /// neither cached nor invalidated.
     pub is_resizing: bool,
 }
 
@@ -46,7 +47,7 @@ impl Pages {
         Some((&self.value, self.leases.last()?.since + LEASE))
     }
 
-    /// Adds a lease. Those of another value end.
+    /// Reserves the page cache for a reader of `value`, and ends the leases of any other value.
     pub(crate) fn lease(&mut self, value: &Bytes, lease: Lease) {
         if self.value != value {
             self.end_leases(|_| true);

@@ -1,9 +1,9 @@
-//! Requests znodes before the kernel asks for them. A program that accesses one entry after another
-//! (`ls -l`, `find`, `grep -r`, `cat */status`) would otherwise wait for the servers each time. The
-//! answers go into the usual caches, so a wrong guess only costs requests.
+//! Requests znodes before the kernel asks for them. A program that *walks* through one entry after
+//! another (`ls -l`, `find`, `grep -r`, `cat */status`) would otherwise wait for the servers each
+//! time. The replies go into the usual caches, so a wrong guess only costs requests.
 //!
-//! The folder has the decisions, without I/O: [`walk`] recognizes walks and says how much to
-//! request, [`plan`] says what, and [`trails`] finds the attributes that expire together.
+//! The submodules decide, without I/O: [`walk`] recognizes walks and says how much to request,
+//! [`plan`] says what, and [`trails`] finds the attributes that expire together.
 
 mod plan;
 mod trails;
@@ -29,7 +29,7 @@ use walk::Walks;
 
 pub(crate) struct Prefetcher {
     reader: Reader,
-    /// Lock these after the view.
+    /// Lock order: the view first, then `walks` or `trails`.
     walks: Mutex<Walks>,
     trails: Mutex<Trails>,
     values_requested: AtomicUsize,
@@ -45,8 +45,8 @@ impl Prefetcher {
         self.values_requested.load(Ordering::Relaxed)
     }
 
-    /// Like [`Reader::fetch`]. If the state has expired, so have those of the path that the kernel
-    /// is about to walk, which are requested with it.
+    /// Like [`Reader::fetch`]. If the cached state has expired, this also refreshes the recently
+    /// used paths below the znode, which the kernel is probably about to resolve.
     pub(crate) async fn fetch(&self, path: &str, known: Option<&Znode>) -> Result<Option<Znode>> {
         let below = {
             let replies = self.reader.cache.replies();
@@ -69,7 +69,7 @@ impl Prefetcher {
         self.walks.lock().filter_renewed();
     }
 
-    /// Forgets the walks that have ended, whose many small records keep pages from the system.
+    /// Forgets finished directory walks, whose many small allocations fragment the heap.
     pub(crate) fn trim(&self, age_max: Duration) {
         self.walks.lock().trim(age_max, self.reader.tree.now());
     }
@@ -79,22 +79,23 @@ impl Prefetcher {
         self.walks.lock().list(directory);
     }
 
-    /// Records that a thread needs the attributes of a znode. Returns a task to spawn.
+    /// Records that a thread needs the attributes of a znode. Returns a prefetch task to spawn.
     #[must_use]
     pub(crate) fn looked_up(self: &Arc<Self>, thread: u32, znode: &str) -> Option<Waiting<()>> {
         let is_directory = self.reader.cache.replies().metadata.entry(znode)?.is_directory;
         self.access(thread, if is_directory { Need::Directory } else { Need::Attributes }, znode)
     }
 
-    /// Records that a program reads a file or a link. Returns a task to spawn.
+    /// Records that a program reads a file or a link. Returns a prefetch task to spawn.
     #[must_use]
     pub(crate) fn file_read(self: &Arc<Self>, inode: &Inode) -> Option<Waiting<()>> {
         let need = if inode.shape == Shape::Link { Need::Target } else { Need::Value };
         self.access(0, need, &inode.path)
     }
 
-    /// Returns whether a thread's walk has listed the directory of a znode, which is not there.
-    /// Other lookups ask the server: their program may expect a znode whose event is on its way.
+    /// Returns whether a thread is walking a tree and the cached listing lacks the znode. Other
+    /// lookups ask the server: their program may expect a znode whose watch event is still in
+    /// flight.
     pub(crate) async fn is_absent(&self, thread: u32, znode: &str) -> bool {
         let is_walking = self.walks.lock().is_walking(thread, znode, self.reader.tree.now());
         is_walking && Box::pin(self.reader.lacks(znode)).await
@@ -107,8 +108,8 @@ impl Prefetcher {
         Some(Box::pin(self.clone().run(walk, need, znode.into())))
     }
 
-    /// Sends the requests of a walk in rounds, since a listing shows what to request next. The first
-    /// one also lists the directory whose attributes the program is waiting for.
+    /// Prefetches for a walk in rounds, since each listing shows what to request next. The first
+    /// round also lists `accessed`, whose attributes the program is waiting for.
     async fn run(self: Arc<Self>, walk: u64, need: Need, accessed: String) {
         let (_, mut goes_on) = join(self.list(&accessed), self.send_round(walk, need)).await;
         while goes_on {
@@ -119,7 +120,7 @@ impl Prefetcher {
     /// Returns false if the walk has nothing to request.
     async fn send_round(&self, walk: u64, need: Need) -> bool {
         let Some(znodes) = self.next_round(walk) else { return false };
-        // A program that needs an answer gets the error of its own request.
+        // Ignore errors: a program that needs the znode gets the error of its own request.
         join_all(znodes.into_iter().map(|znode| self.request(need, znode))).await;
         true
     }

@@ -1,5 +1,5 @@
-//! Reads znodes and directories from the [mirror](super::metadata) if it has them, and otherwise
-//! from the servers, whose answers it keeps.
+//! Reads znodes and directories from the `MetadataCache` if it has them, and otherwise from the
+//! servers, whose replies it caches.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,22 +14,23 @@ use crate::options::limit::Limit;
 use crate::tree::stale::Read;
 use crate::tree::{Tree, Znode};
 
-/// The number of names from which a round trip is worth the chance of not listing them again.
+/// From this many names on, a cached listing is revalidated with the directory's stat before it is
+/// requested again.
 const LARGE: Limit = Limit::new(256, 2);
 
 /// Why the names of a directory are needed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reading {
     First,
-    /// The kernel asks for an unchanged listing that it may keep, however old the ACL is. It has
-    /// freed the pages, or caches no listing of the directory any more: that happens for good if
-    /// one is invalidated while it has only a part of it.
+    /// The kernel rereads an unchanged listing that it was allowed to cache, so the age of the ACL
+    /// does not matter. It has evicted the pages, or has stopped caching this directory: that
+    /// happens for good if a partly cached listing is invalidated.
     Again,
 }
 
 #[derive(Clone)]
 pub(crate) struct Reader {
-    /// Its requests must follow their directories.
+    /// Must follow the directories that it reads, or its replies could not be cached.
     pub(super) tree: Tree,
     pub(super) cache: Arc<Cache>,
 }
@@ -54,14 +55,14 @@ impl Reader {
     /// Returns the present state of a znode if that needs no request.
     pub(super) fn recall(&self, path: &str) -> Option<Znode> {
         let replies = &mut *self.cache.replies();
-        // Without events about it, an ACL is only known to be recent.
+        // Without watch events for ACLs, a cached ACL is recent but may not be current.
         let is_current = replies.metadata.has_all_events || !self.tree.behavior().fresh;
         let state = replies.metadata.state(path, replies.now).filter(|_| is_current)?;
         self.tree.may_skip(Read::Acl, path).then(|| state.clone())
     }
 
-    /// Returns whether all names of a znode's directory are known, and its own is not among them.
-    /// Waits for a listing that is on its way.
+    /// Returns whether the cached listing of a znode's directory is complete and lacks the znode.
+    /// Waits for a listing in flight.
     pub(super) async fn lacks(&self, znode: &str) -> bool {
         if self.cache.replies().metadata.entry(znode).is_some() {
             return false;
@@ -91,8 +92,9 @@ impl Reader {
         }
     }
 
-    /// Finds out whether a rename has brought a value, if its events may not tell: the same
-    /// transaction has then changed the directory. Call it before an inode gets the stat.
+    /// Retires a file's inode if its new value came from a rename that watch events may not show.
+    /// The sign is that the file's mzxid equals its directory's pzxid. Call this before storing
+    /// `found` in an inode.
     pub(crate) async fn notice_replacement(&self, znode: &str, found: &Stat) {
         let suspect = || self.cache.lock().replacements().suspect(znode, found);
         let is_told = || {
@@ -139,7 +141,7 @@ impl Reader {
     ) -> Result<(Vec<String>, Stat)> {
         let recall = || {
             let replies = &mut *self.cache.replies();
-            // No ACL has expired at the beginning of time.
+            // With a time of zero, no cached ACL counts as expired.
             let now = if reading == Reading::Again { Duration::ZERO } else { replies.now };
             let known = replies.metadata.names(directory, now)?;
             self.tree.may_skip(Read::Children, directory).then_some(known)

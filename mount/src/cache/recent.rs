@@ -19,20 +19,22 @@ const ENTRIES_MAX: Limit = Limit::new(1024, 32);
 /// What a thread has done with an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Act {
-    /// It has looked it up as `NAME@eph` or the like, so the commits of its next open are also
-    /// reported as `NAME`. This lasts until that open or a lookup of `NAME`, so that no delay loses
-    /// an event. If it opens a cached `NAME` instead, watchers get those events twice.
+    /// The thread has looked the inode up as `NAME@eph` or the like, so the commits of its next
+    /// open also cause inotify events for `NAME`. The record has no timeout: it lasts until that
+    /// open or a lookup of `NAME`. If the thread opens a cached dentry `NAME` instead, watchers get
+    /// those events twice.
     FoundBySuffix,
-    /// The lookup answers the getattr of the same stat(2), but only while events show that nothing
-    /// has changed. A wrong guess costs a request, or gives an ACL that is 5 ms old.
+    /// The result of a `LOOKUP` also answers the `GETATTR` of the same stat(2), unless a watch
+    /// event came between. A wrong guess costs a request, or gives an ACL that is 5 ms old.
     LookedUp,
-    /// The same for the fstat(2) after an open. Cached attributes may have an equally old ACL.
+    /// The result of an `OPEN` also answers the fstat(2) after it. A wrong guess gives an ACL that
+    /// is no older than cached attributes may be.
     Opened,
-    /// It has created something in this directory, so a name that no event has reported counts as
-    /// free. If the thread only looks, it misses a znode that the mount may not read, as it would
-    /// with any cached absence. Otherwise a wrong guess costs a request.
+    /// The thread has created an entry in this directory and will probably create more, so its
+    /// `LOOKUP` of a name that no watch event has reported needs no request. A wrong guess costs a
+    /// request, or misses a znode that the mount may not read.
     CreatedIn,
-    /// The same for a directory that it has created.
+    /// Like `CreatedIn`, for lookups in a directory that the thread has just created.
     CreatedDirectory,
 }
 
@@ -56,7 +58,8 @@ impl Recent {
     pub(crate) fn record(&self, thread: u32, act: Act, inode: u64, asked: Moment, now: Duration) {
         let mut entries = self.0.lock();
         if entries.len() >= ENTRIES_MAX.get() {
-            // Keep the acts that affect correctness; the rest only save requests.
+            // Keep the lookups by suffix, which affect inotify events. Other entries only save
+            // requests.
             let mut kept: Vec<_> =
                 entries.drain().filter(|((_, act), _)| *act == Act::FoundBySuffix).collect();
             kept.sort_by_key(|(_, Entry(_, time, _))| Reverse(*time));
@@ -81,7 +84,8 @@ impl Recent {
             && entries.remove(&(thread, act)).is_some()
     }
 
-    /// The format also has the `refusals` that the kernel is about to repeat: thread, inode and time.
+    /// Converts the table for a take-over. The format also holds `refusals`, the expected ESTALE
+    /// retries, as thread, inode and time.
     pub(crate) fn save(&self, refusals: Vec<(u32, u64, Duration)>, asked: Moment) -> SavedRecent {
         let mut saved = Vec::new();
         for ((thread, act), entry) in &*self.0.lock() {
@@ -94,7 +98,8 @@ impl Recent {
         SavedRecent(Map(saved))
     }
 
-    /// Returns the refusals.
+    /// Restores the table after a take-over. Returns the expected ESTALE retries, as thread, inode
+    /// and time.
     pub(crate) fn load(&self, SavedRecent(Map(saved)): SavedRecent) -> Vec<(u32, u64, Duration)> {
         let mut refusals = Vec::new();
         for ((thread, act), entry) in saved {

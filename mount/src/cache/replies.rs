@@ -1,5 +1,6 @@
-//! The answers of the servers that this process has cached, and whether a new one may be cached. A
-//! reply requested before a change and received after it may not, and none without a connection.
+//! The replies of the servers that this process has cached, and whether a new one may be cached. A
+//! reply that was requested before a change and received after it is not cached, nor is anything
+//! while the mount is disconnected.
 
 mod states;
 
@@ -24,7 +25,8 @@ const ABSENT_MAX: Limit = Limit::new(8192, 1);
 pub(crate) struct ReplyCache {
     pub(super) journal: Journal,
     pub(super) metadata: MetadataCache,
-    /// The moment of the request for events about attributes, while its answer applies.
+    /// The moment at which watch events for ACLs were requested; `None` if the watch has changed
+    /// since.
     attributes_asked: Option<Moment>,
     identities: ProvedIdentities,
     is_whole_tree: bool,
@@ -32,8 +34,9 @@ pub(crate) struct ReplyCache {
     pub(super) values: ValueCache<str>,
     /// The contents of removed files that the kernel still holds, by inode.
     pub(super) removed: ValueCache<u64>,
-    /// Znodes that were recently deleted here or not found. The kernel must not cache their absence,
-    /// since it would use that without asking until the name has expired.
+    /// Znodes that were recently deleted locally or not found. The kernel must not cache negative
+    /// dentries instead, since it would keep using one after a remote creation until the dentry is
+    /// expired.
     pub(super) absent: LruCache<Box<str>, Moment>,
     /// Whether the kernel and this process may cache replies.
     pub(super) is_caching: bool,
@@ -86,11 +89,12 @@ impl ReplyCache {
         self.is_caching && !self.has_changed(asked, znode)
     }
 
-    /// Returns the moment as of which a znode is known after a local change requested at `moment`,
-    /// unless there were other changes.
+    /// Returns the moment as of which the result of a local change, requested at `asked`, may be
+    /// cached. Returns `None` if the znode had other changes too, or no echo came.
     pub(crate) fn after_own(&mut self, asked: Moment, znode: &str) -> Option<Moment> {
         if !self.has_changed(asked, znode) {
-            // No event reports a znode that the mount may not read, but listings are outdated.
+            // There is no echo for a znode that the mount may not read, so invalidate its directory
+            // here.
             self.journal.written(znode);
             self.metadata.forget(znode);
             self.metadata.outdate(path::parent(znode).unwrap_or(znode));
@@ -99,7 +103,8 @@ impl ReplyCache {
         self.journal.after_own(asked, znode)
     }
 
-    /// Like [`ReplyCache::after_own`], for a change of the ACL that no event has described.
+    /// Like [`ReplyCache::after_own`], for a `setACL` on a server that sends no watch events for
+    /// ACLs.
     pub(crate) fn after_own_acl(&self, asked: Moment, znode: &str) -> Option<Moment> {
         let is_due = !self.metadata.has_all_events && self.metadata.entry(znode).is_some();
         self.journal.after_own_acl(asked, znode).filter(|_| is_due)
@@ -112,7 +117,7 @@ impl ReplyCache {
             .map_or(ACL_VALIDITY, |entry| self.metadata.validity(entry, self.now))
     }
 
-    /// Records that a znode was deleted here by a request of that moment.
+    /// Caches the absence of a znode after a local deletion that was requested at `asked`.
     pub(crate) fn keep_deleted(&mut self, asked: Moment, znode: &str) {
         if let Some(as_of) = self.after_own(asked, znode) {
             self.absent.put(znode.into(), as_of);
@@ -127,10 +132,11 @@ impl ReplyCache {
         }
     }
 
-    /// Caches a value committed by a request of that moment, unless there were other changes.
+    /// Caches the value of a commit that was requested at `asked`, unless the znode had other
+    /// changes too.
     pub(crate) fn keep_committed(&mut self, asked: Moment, inode: &Inode, value: Content) {
-        // Its deletion may have been reported meanwhile: the open file has the newest content known
-        // here.
+        // If the znode was deleted right after the commit, its open files must keep the committed
+        // value.
         let removed = self.removed.peek(&inode.number);
         if removed.is_some_and(|removed| removed.stat.mzxid < value.stat.mzxid) {
             self.removed.insert(inode.number.into(), value.clone(), self.now);
@@ -138,13 +144,14 @@ impl ReplyCache {
         if let Some(as_of) = self.journal.after_own(asked, &inode.path) {
             self.keep_value(as_of, inode.path.clone(), value);
         } else if self.is_caching && self.journal.after_own_value(asked, &inode.path).is_some() {
-            // Its stat is older than the ACL, so the mirror must not get it.
+            // The ACL was set after the commit, so keep the commit's stat out of the metadata
+            // cache.
             self.values.insert(inode.path.clone(), value, self.now);
         }
     }
 
-    /// Returns the cached value of an inode's znode. With `needs_acl` it must be so recent that the
-    /// ACL counts as known too.
+    /// Returns the cached value of an inode's znode. With `needs_acl`, only a value younger than
+    /// `ACL_VALIDITY` is returned.
     pub(crate) fn known_value(&mut self, inode: &Inode, needs_acl: bool) -> Option<Content> {
         let value = self.value_at(&inode.path, needs_acl)?;
         (self.is_caching && value.stat.czxid == inode.czxid()).then_some(value)

@@ -21,7 +21,7 @@ pub(super) const AGE_MAX: Duration = Duration::from_secs(60);
 struct Kept {
     value: Content,
     since: Duration,
-    /// Whether no change was reported since.
+    /// Whether no watch event has invalidated the value.
     is_current: bool,
 }
 

@@ -48,7 +48,7 @@ use crate::naming::{HOLDER, MARKER_PREFIX, OWN_ZNODE};
 use crate::options::limit::Limit;
 use effects::Effects;
 
-/// The maximum number of names to remember that the kernel has forgotten during an outage.
+/// The maximum number of inodes to remember after the kernel has forgotten them during an outage.
 const FORGOTTEN_MAX: Limit = Limit::new(65_536, 1);
 
 /// An input of [`KernelView::step`], in the order in which the session sends and receives.
@@ -97,7 +97,8 @@ pub(crate) struct KernelView {
     forgotten: HashMap<(u64, Arc<str>), Inode>,
     /// The last transaction that has created or set a znode. A rename does that before it deletes.
     last_written: Option<Zxid>,
-    /// The directories above watched inodes that a predecessor has lost.
+    /// The ancestors of watched inodes that the predecessor's inode table lacked. They must be
+    /// looked up again.
     unreachable: BTreeSet<String>,
     options: ViewOptions,
     pub(super) effects: Effects,
@@ -112,7 +113,7 @@ enum StatusWatch {
     /// No program has looked up `@status`.
     Unseen,
     Current,
-    /// The session's new state is still to be reported.
+    /// The session's state has changed, and watchers still need an inotify event.
     Due,
 }
 
@@ -202,7 +203,8 @@ impl KernelView {
         }
     }
 
-    /// Records how far the events have come, and what this one describes.
+    /// Records the zxid of a watch event, and the state and rename flag that a filtered watch adds
+    /// to it.
     fn event_arrived(&mut self, change: &ZnodeChange) {
         let KernelView { described, announcer, echoes, .. } = self;
         described.trim(|znode| announcer.changes.is_pending(znode) || echoes.is_undecided(znode));
@@ -219,9 +221,9 @@ impl KernelView {
         self.is_announcing = true;
     }
 
-    /// Records that the tree is watched for the first time, after the mount was served without it.
-    /// Nothing that was read so far counts, and all entries are new to watchers, even those that
-    /// the survey of the root has found.
+    /// Records the first connection of a mount that was served before it had one. Invalidates all
+    /// caches, and lets a comparison announce every entry as new, even those that a survey of the
+    /// root has found.
     pub(crate) fn begin_late(&mut self, state: SessionState) {
         self.announcer.announced.release("/");
         self.start_announcing();
@@ -237,7 +239,7 @@ impl KernelView {
         }
         let ZnodeChange { path: znode, kind, zxid, after } = &decided.change;
         if decided.is_own {
-            // The kernel has reported it as part of the operation.
+            // The kernel has sent the inotify event as part of the local system call.
             self.announcer.changed_here(&decided.change, self.inodes.shown_shape(znode));
             self.caches().invalidate_other_names(&decided.change);
             if *kind == ZnodeChangeKind::Changed {
@@ -246,7 +248,7 @@ impl KernelView {
         } else if decided.was_uncertain {
             self.caches().invalidate_names(&decided.change);
         }
-        // Programs know their own changes.
+        // Only remote changes are queued for replay.
         let mut has_room = true;
         let mut is_due = !decided.is_own;
         if !decided.is_own && !self.completes_rename(&decided.change) && self.concerns(znode) {
@@ -310,7 +312,8 @@ impl KernelView {
         }
     }
 
-    /// Returns the state of a znode if its last event has described it, and none can be missing.
+    /// Returns the state that a znode's last watch event has carried, unless events may have been
+    /// lost.
     pub(crate) fn description(&self, znode: &str) -> Option<&Description> {
         self.described.get(znode).filter(|_| self.announced().missed_of(znode).is_none())
     }
@@ -336,8 +339,8 @@ impl KernelView {
         ]
     }
 
-    /// Processes the kernel's forget of `lookups` of an inode. During an outage the inode is
-    /// remembered, since the kernel then looks up every name again.
+    /// Processes a `FORGET`. During an outage the inode is remembered, to answer the kernel's next
+    /// `LOOKUP` of its name.
     pub(crate) fn forget(&mut self, number: u64, lookups: u64, is_connected: bool) {
         for inode in self.inodes.forget(number, lookups) {
             self.replies.removed.remove(&inode.number);

@@ -3,7 +3,7 @@
 use super::{Inode, InodeTable};
 
 impl InodeTable {
-    /// Describes the first contradiction.
+    /// Describes the first inconsistency between the inodes and their indexes, if any.
     pub(in crate::cache) fn disagreement(&self) -> Option<String> {
         let named = self.names.iter().flat_map(|(parent, names)| {
             names.iter().map(move |(name, number)| (*parent, name, *number))

@@ -1,6 +1,7 @@
-//! Inodes that another client has renamed. Such an inode gets its new znode with the event, so that
-//! requests follow at once. It gets its new name from the replay or from an earlier lookup. In
-//! between, only the replay helper finds it, by its *former* name.
+//! Inodes that another client has renamed. After a remote `mv a b`, the watch event points the
+//! inode at the znode `b` at once, so that requests for open files go there. The inode gets the
+//! dentry `b` from the replay, or from an earlier lookup. In between, only the replay helper finds
+//! it, by its *former* name `a`.
 
 use std::sync::Arc;
 
@@ -13,16 +14,17 @@ use crate::tree::Shape;
 /// How much of its znode's stat an inode knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Knowledge {
-    /// A server has described it.
+    /// The stat comes from a server.
     Described,
-    /// Only events have told that a rename has created it.
+    /// The stat is inferred from the watch events of a rename that created the znode.
     CreatedByRename,
-    /// Only events have told that a rename has set its data. They do not show its czxid.
+    /// The stat is inferred from the watch events of a rename that set an existing znode's data.
+    /// The czxid is unknown.
     SetByRename,
 }
 
-/// The format of a take-over has no field for [`Knowledge`], so the stat carries it: as this version,
-/// which no ACL has, and as a czxid of zero.
+/// An impossible `aversion` that marks an inferred stat; a czxid of zero then means `SetByRename`.
+/// The stat encodes [`Knowledge`] because the format of a take-over has no field for it.
 const UNDESCRIBED: i32 = -2;
 
 impl Knowledge {
@@ -34,7 +36,7 @@ impl Knowledge {
         }
     }
 
-    /// Returns the stat of a znode that has followed a rename.
+    /// Infers the stat of a rename's target from the stat of its source.
     fn stat_after(rename: &Rename, before: Stat) -> Stat {
         let czxid = if rename.keeps_target { Zxid::ZERO } else { rename.zxid };
         Stat { czxid, pzxid: rename.zxid, version: 0, aversion: UNDESCRIBED, ..before }
@@ -51,25 +53,26 @@ impl Inode {
         Knowledge::of(&self.znode.stat)
     }
 
-    /// Returns whether a rename, here or elsewhere, has given it another znode than its first.
+    /// Returns whether a local or remote rename has moved the inode to another znode.
     pub(crate) fn was_renamed(&self) -> bool {
         self.generation != self.czxid().0 as u64 && !self.is_root()
     }
 
-    /// Returns the last transaction at which its znode is known to have had its path.
+    /// Returns the last zxid at which the inode's znode is known to have existed.
     pub(crate) fn existed_at(&self) -> Zxid {
         last_zxid(&self.znode.stat)
     }
 
-    /// Returns whether events show that its znode was gone before a transaction.
+    /// Returns whether watch events show that the inode's znode was deleted before `zxid`.
     pub(crate) fn was_deleted_before(&self, zxid: Zxid) -> bool {
         self.lifecycle
             .deleted_at()
             .is_some_and(|deleted| self.existed_at() < deleted && deleted < zxid)
     }
 
-    /// Returns whether the znode that was found at its path is its own. Events do not tell the
-    /// czxid of a target that a rename has set, but only one znode can have spanned that rename.
+    /// Returns whether a stat that was read at the inode's path belongs to the inode's znode. After
+    /// a rename that set an existing znode's data, the czxid is unknown. The znode then matches if
+    /// the rename's zxid lies between its czxid and mzxid.
     pub(crate) fn is(&self, found: &Stat) -> bool {
         if self.knowledge() == Knowledge::SetByRename {
             return (found.czxid..=found.mzxid).contains(&self.existed_at());
@@ -77,14 +80,16 @@ impl Inode {
         found.czxid == self.czxid()
     }
 
-    /// Returns whether it has the znode of an earlier copy, at the same path.
+    /// Returns whether the inode still has the same path and znode as `copy`, an earlier clone of
+    /// it.
     pub(crate) fn is_in_place_of(&self, copy: &Inode) -> bool {
         self.path == copy.path && (self.czxid() == copy.czxid() || copy.is(&self.znode.stat))
     }
 }
 
 impl InodeTable {
-    /// Records a deletion, so that no rename of a later znode takes the inodes at its path along.
+    /// Records a deletion, so that the inodes at the path do not move with the rename of a later
+    /// znode.
     pub(in crate::cache) fn deleted(&mut self, path: &str, zxid: Zxid) {
         for number in self.paths.get(path).into_iter().flatten() {
             let inode = self.inodes.get_mut(number).filter(|it| !it.was_deleted_before(zxid));
@@ -92,7 +97,8 @@ impl InodeTable {
         }
     }
 
-    /// Ends the files without a name at a path that a local rename replaces. Its znode may remain.
+    /// Marks the remaining file inodes at the target of a local rename, such as aliases, as gone.
+    /// The target's znode may still exist.
     pub(super) fn drop_replaced(&mut self, path: &str) {
         let replaced = self.at_path(path).filter(|it| it.shape.is_leaf());
         for number in replaced.map(|inode| inode.number).collect::<Vec<_>>() {
@@ -115,7 +121,7 @@ impl InodeTable {
         }
     }
 
-    /// Turns the name of an inode into its former name.
+    /// Detaches the dentry after a remote rename. Only the replay helper can still resolve it.
     pub(in crate::cache) fn depart(&mut self, number: u64) {
         let Some(inode) = self.get(number).filter(|inode| self.is_named(inode)) else { return };
         let name = (inode.parent, inode.name.clone());
@@ -123,7 +129,8 @@ impl InodeTable {
         self.former.entry(name).or_insert(number);
     }
 
-    /// Records that the kernel has moved a departed inode to a name that it has left again.
+    /// Records an intermediate name of a renamed inode. After remote `mv a b; mv b c` and the
+    /// replay of the first, the helper must find the inode as `b`.
     pub(in crate::cache) fn pass(&mut self, number: u64, dentry: Dentry) {
         if self.get(number).is_some_and(|inode| inode.is_live() && !self.is_named(inode)) {
             let name = self.set_name(number, dentry);
@@ -131,7 +138,7 @@ impl InodeTable {
         }
     }
 
-    /// Gives a departed inode its new name, which must be free.
+    /// Attaches a remotely renamed inode to its new dentry, which must be free.
     pub(in crate::cache) fn arrive(&mut self, number: u64, dentry: Dentry) {
         let name = self.set_name(number, dentry);
         self.names.entry(dentry.parent).or_default().insert(name, number);
@@ -148,7 +155,8 @@ impl InodeTable {
         name
     }
 
-    /// Returns the departed inode of a znode that a lookup has found.
+    /// Returns the inode that a remote rename has moved to the znode `found`, if it has no dentry
+    /// yet.
     pub(in crate::cache) fn departed(&self, path: &str, shape: Shape, found: &Stat) -> Option<u64> {
         let fits = |it: &&Inode| it.was_renamed() && it.shape == shape && it.is(found);
         self.at_path(path)
@@ -175,7 +183,7 @@ impl InodeTable {
         found.is_some_and(|found| found.number == inode.number)
     }
 
-    /// Returns whether an inode's name leads to it.
+    /// Returns whether an inode's dentry still points to it.
     pub(crate) fn is_named(&self, inode: &Inode) -> bool {
         self.find(inode.parent, &inode.name).is_some_and(|found| found.number == inode.number)
     }

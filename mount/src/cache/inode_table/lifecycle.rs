@@ -21,10 +21,11 @@ enum State {
     Unlinked,
     /// Removed or replaced by another client. Open files cannot commit.
     Gone {
-        /// Whether that was certainly a rename onto it, so that its file exists nowhere else.
+        /// Whether a confirmed rename has overwritten the file, so that it cannot have moved
+        /// elsewhere.
         is_superseded: bool,
-        /// Whether it lost its dentry before the replay could unlink that. Its inotify watchers
-        /// still need `IN_DELETE_SELF`.
+        /// Whether the inode lost its dentry before the replay could unlink it. Its inotify
+        /// watchers still need `IN_DELETE_SELF`.
         is_displaced: bool,
     },
 }
@@ -33,9 +34,11 @@ enum State {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Replacement {
     pub zxid: Zxid,
-    /// Whether it set the data of the existing znode, instead of deleting that and creating another.
+    /// Whether the rename set the data of the existing znode, instead of deleting and recreating
+    /// it.
     pub keeps_znode: bool,
-    /// Whether it was certainly a rename, and certainly onto the file that the inode shows.
+    /// Whether the transaction was certainly a rename, and certainly onto the file that the inode
+    /// shows.
     pub is_proven: bool,
 }
 
@@ -44,7 +47,7 @@ pub(crate) struct Lifecycle {
     state: State,
     /// The first transaction that deleted the path after the inode's last known stat.
     deleted_at: Option<Zxid>,
-    /// Whether that deletion was certainly no part of a rename.
+    /// Whether the znode's deletion was certainly not part of a rename.
     is_plain_deletion: bool,
     last_replacement: Option<Replacement>,
 }
@@ -82,7 +85,7 @@ impl Lifecycle {
         self.last_replacement.map(|last| last.zxid)
     }
 
-    /// The first reason counts.
+    /// Leaves `Live` for `state`. Does nothing in any other state.
     fn end(&mut self, state: State) {
         if self.is_live() {
             self.state = state;
@@ -97,13 +100,14 @@ impl Lifecycle {
         self.end(State::Gone { is_superseded: false, is_displaced: false });
     }
 
-    /// Leaves the inode with the file that it had before the last replacement.
+    /// Marks the inode as retired: it keeps the file that the last remote rename has replaced.
     pub(super) fn retire(&mut self) {
         let is_superseded = self.last_replacement.is_some_and(|last| last.is_proven);
         self.end(State::Gone { is_superseded, is_displaced: false });
     }
 
-    /// Undoes [`Self::retire`] if the znode has survived all replacements. Returns whether it has.
+    /// Undoes [`Self::retire`] if every rename onto the path has only set the znode's data. Returns
+    /// whether the inode is live again.
     pub(super) fn revive(&mut self) -> bool {
         let revives = self.is_gone() && self.last_replacement.is_some_and(|last| last.keeps_znode);
         if revives {
@@ -119,7 +123,8 @@ impl Lifecycle {
         }
     }
 
-    /// Returns whether the caller must replay the removal of a displaced inode.
+    /// Returns true, once, if the caller must replay a removal so that watchers get
+    /// `IN_DELETE_SELF`.
     pub(super) fn take_displaced(&mut self) -> bool {
         let State::Gone { is_displaced, .. } = &mut self.state else { return false };
         std::mem::take(is_displaced)
@@ -133,7 +138,8 @@ impl Lifecycle {
         self.is_plain_deletion |= self.is_live();
     }
 
-    /// An inode that is not live only extends a series of replacements that began while it was.
+    /// Records a remote rename onto the inode's path. An inode that is not live ignores it, unless
+    /// it was already replaced while it was live.
     pub(super) fn record_replacement(&mut self, new: Replacement) {
         if self.is_live() {
             self.last_replacement = Some(new);
@@ -144,7 +150,7 @@ impl Lifecycle {
     }
 }
 
-/// A take-over spreads this over three formats.
+/// Conversions for a take-over, which saves parts of the lifecycle in the formats 1, 3 and 4.
 impl Lifecycle {
     pub(super) fn save_presence(&self) -> v1::Presence {
         match self.state {

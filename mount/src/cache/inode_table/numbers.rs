@@ -14,16 +14,17 @@ use crate::metadata::Metadata;
 use crate::options::limit::Limit;
 use crate::tree::{Shape, Znode};
 
-/// Each takes about 80 bytes.
+/// The maximum number of inode numbers to remember after `FORGET`. Each takes about 80 bytes.
 const REMEMBERED_MAX: Limit = Limit::new(131_072, 2);
 
-/// By shared number, the numbers of forgotten inodes that had another one.
+/// The numbers of evicted inodes that differed from the number every mount computes for the znode,
+/// keyed by the computed number.
 pub(super) struct Remembered(LruCache<u64, u64>);
 
 impl Default for Remembered {
     fn default() -> Remembered {
         let limit = NonZeroUsize::new(REMEMBERED_MAX.get()).unwrap_or(NonZeroUsize::MIN);
-        // This allocates nothing in advance.
+        // Unlike `LruCache::new`, this allocates nothing in advance.
         let mut numbers = LruCache::unbounded();
         numbers.resize(limit);
         Remembered(numbers)
@@ -36,7 +37,8 @@ impl Remembered {
         let dentry = Dentry::new(inode.parent, &inode.name);
         let shared = match inode.knowledge() {
             Knowledge::Described => shared_number(dentry, shape, znode),
-            // It still has the ACL of its source. A stored number would be its own.
+            // The cached ACL is still that of the rename's source, so ignore any number stored in
+            // it.
             _ => derive_number(dentry, shape, inode.czxid()),
         };
         if shared == number {
@@ -73,8 +75,8 @@ impl InodeTable {
         }
     }
 
-    /// Like [`Self::listed_number`], for a listing that a program gets. The kernel may forget a renamed
-    /// inode before a lookup has given it its name.
+    /// Like [`Self::listed_number`], and remembers the number of a renamed inode that has no dentry
+    /// yet. The kernel may evict that inode between the listing and a lookup.
     pub(in crate::cache) fn show_number(
         &mut self,
         dentry: Dentry,
@@ -117,14 +119,14 @@ fn shared_number(dentry: Dentry, shape: Shape, znode: &Znode) -> u64 {
     }
 }
 
-/// Returns the [`Metadata::inode`] with which a renamed znode keeps its number. It is mixed with
-/// the new place, so that a copy of the ACL gives another number anywhere else.
+/// Returns the [`Metadata::inode`] to store in a renamed znode's ACL, so that it keeps its inode
+/// number. The value is mixed with the new dentry, so that a copy of the ACL gives another number
+/// anywhere else.
 pub(crate) fn number_to_store([from, to]: [Dentry; 2], shape: Shape, znode: &Znode) -> u64 {
     shared_number(from, shape, znode) ^ derive_number(to, shape, Zxid::ZERO)
 }
 
-/// Returns the number for an identity: a mixed 64-bit FNV-1a hash, which is the same in every
-/// process.
+/// Derives an inode number with a mixed 64-bit FNV-1a hash, which is the same in every process.
 pub(super) fn derive_number(Dentry { parent, name }: Dentry, shape: Shape, czxid: Zxid) -> u64 {
     let header = parent.to_le_bytes().into_iter().chain(czxid.0.to_le_bytes());
     let bytes = header.chain([shape as u8]).chain(name.bytes());

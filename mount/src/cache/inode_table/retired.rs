@@ -18,24 +18,26 @@ use super::{Inode, InodeTable, Lifecycle, Replacement};
 pub(super) struct Openings {
     all: u32,
     write_only: u32,
-    /// The opens that are under way.
+    /// The number of `OPEN` requests in progress.
     pending: u32,
-    /// The newest transaction that one of them has found when it was opened.
+    /// The zxid of the newest state that any open of the inode has seen.
     newest: Zxid,
 }
 
 impl Inode {
-    /// Returns the last transaction that has replaced its file, or zero.
+    /// Returns the zxid of the last remote rename onto the inode's path, or zero.
     pub(crate) fn replaced_at(&self) -> Zxid {
         self.lifecycle.replaced_at().unwrap_or(Zxid::ZERO)
     }
 
-    /// Returns whether this transaction or a later one has replaced its file.
+    /// Returns whether a remote rename at or after `zxid` has replaced the inode's file.
     pub(crate) fn is_replaced_since(&self, zxid: Zxid) -> bool {
         self.lifecycle.replaced_at() >= Some(zxid)
     }
 
-    /// Returns whether it must keep its old file. A mere guess takes no file from a writer.
+    /// Returns whether a remote rename onto the path retires the inode: the znode was recreated, or
+    /// the old file is open. An unconfirmed rename that keeps the znode spares an inode with a
+    /// write-only file handle.
     pub(crate) fn is_retired_by(&self, replacement: Replacement) -> bool {
         let Openings { all, write_only, newest, .. } = self.openings;
         !replacement.keeps_znode
@@ -44,7 +46,7 @@ impl Inode {
 }
 
 impl InodeTable {
-    /// Counts an open file that has found the state of a transaction.
+    /// Counts a new file handle, which has seen the znode as of the zxid `found`.
     pub(in crate::cache) fn count_open(&mut self, number: u64, found: Zxid, is_write_only: bool) {
         let Some(Inode { openings, .. }) = self.inodes.get_mut(&number) else { return };
         openings.all += 1;
@@ -63,9 +65,9 @@ impl InodeTable {
         openings.pending = openings.pending.saturating_add_signed(change);
     }
 
-    /// Lets a retired inode show its znode again if no program needs the old file, and returns whether it
-    /// does. A bind mount of the file still leads to it, and must not depend on whether a program was
-    /// reading at the moment of a rename.
+    /// Lets a retired inode show its znode again if no program needs the old file, and returns
+    /// whether it does. A bind mount of the file pins the inode, and would otherwise show the old
+    /// value forever just because a program was reading during the rename.
     pub(in crate::cache) fn revive(&mut self, number: u64) -> bool {
         let Some(inode) = self.inodes.get_mut(&number) else { return false };
         inode.openings.all + inode.openings.pending == 0
@@ -73,7 +75,8 @@ impl InodeTable {
             && inode.lifecycle.revive()
     }
 
-    /// Applies a replacement to the files at a path, and returns those that it has retired.
+    /// Applies a remote rename onto a path to the file inodes there, and returns the newly retired
+    /// ones.
     pub(in crate::cache) fn replace(&mut self, path: &str, replacement: Replacement) -> Vec<Inode> {
         let mut retired = Vec::new();
         for number in self.paths.get(path).cloned().unwrap_or_default() {
@@ -95,7 +98,7 @@ impl InodeTable {
         retired
     }
 
-    /// Takes the name from a replaced file that is not open.
+    /// Detaches the dentry of a replaced file that is not open, and marks the inode as retired.
     pub(in crate::cache) fn retire_unopened(&mut self, number: u64) {
         self.detach(number);
         self.retired.insert(number);
@@ -110,7 +113,7 @@ impl InodeTable {
         self.is_retired(number) && self.get(number).is_some_and(|inode| !inode.is_live())
     }
 
-    /// Returns the inodes at a path whose watches have not ended.
+    /// Returns the live and the retired inodes at a path, whose inotify watches are still active.
     pub(crate) fn linked_at(&self, path: &str) -> impl Iterator<Item = &Inode> {
         let inodes = self.paths.get(path).into_iter().flatten().filter_map(|it| self.get(*it));
         inodes.filter(|inode| inode.is_live() || self.is_retired(inode.number))
@@ -128,13 +131,14 @@ impl InodeTable {
         linked.filter(|inode| !inode.is_live())
     }
 
-    /// Takes the link from an inode, even from a retired one.
+    /// Marks an inode as removed, so that even a retired one stops being an alias of its znode.
     pub(in crate::cache) fn dismiss(&mut self, number: u64) {
         self.end(number, Lifecycle::remove);
         self.retired.remove(&number);
     }
 
-    /// Ends the retired inodes at and below a path whose successors a transaction has deleted.
+    /// Marks the retired inodes at and below a path as deleted, after the transaction `zxid` has
+    /// deleted the files that replaced them.
     pub(super) fn displace_retired(&mut self, path: &str, zxid: Zxid) {
         let ended = self.retired_within(path).filter(|inode| !inode.is_replaced_since(zxid));
         for number in ended.map(|inode| inode.number).collect::<Vec<_>>() {
@@ -143,7 +147,7 @@ impl InodeTable {
         }
     }
 
-    /// Gives the inodes at a path the znode that a local exchange has created in place of theirs.
+    /// Points the live inodes at a path to the znode that a local call has recreated there.
     pub(in crate::cache) fn set_stat(&mut self, path: &str, stat: Stat) {
         for number in self.paths.get(path).into_iter().flatten() {
             if let Some(inode) = self.inodes.get_mut(number).filter(|inode| inode.is_live()) {

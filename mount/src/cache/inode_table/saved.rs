@@ -5,7 +5,7 @@ use crate::formats::{Convert, v1, v3, v4};
 use crate::tree::Znode;
 
 impl InodeTable {
-    /// Returns the inodes, each with whether its name leads to it.
+    /// Returns the inodes, each with whether its dentry still points to it.
     pub(in crate::cache) fn save(&self) -> Vec<(v1::Inode, bool)> {
         self.iter().map(|inode| (inode.to_saved(), self.is_named(inode))).collect()
     }
@@ -14,7 +14,7 @@ impl InodeTable {
         let mut table = InodeTable::default();
         table.inodes.reserve(saved.len());
         table.paths.reserve(saved.len());
-        // The order of the table differs between runs.
+        // Sort for determinism: the order of a hash map differs between runs.
         saved.sort_by_cached_key(|(inode, _)| (inode.generation, inode.number));
         for (inode, is_named) in saved {
             let inode = Inode::from_saved(inode);
@@ -25,7 +25,7 @@ impl InodeTable {
                     .or_default()
                     .insert(inode.name.clone(), inode.number);
             }
-            // No path leads to a placeholder.
+            // A placeholder inode has no znode, and is not indexed by path.
             if inode.is_live() || inode.znode != Znode::default() {
                 table.paths.entry(inode.path.clone()).or_default().push(inode.number);
             }

@@ -45,7 +45,7 @@ fn a_forgotten_directory_stays_while_it_leads_to_an_inode() {
 }
 
 #[test]
-fn a_late_answer_leaves_the_name_to_the_successor_unless_a_restore_explains_it() {
+fn a_late_reply_leaves_the_dentry_to_the_later_znode_unless_a_restore_explains_it() {
     let mut table = InodeTable::new();
     let successor = add(&mut table, ROOT, "/a", znode(6));
     let late = add(&mut table, ROOT, "/a", znode(5));
@@ -72,7 +72,7 @@ fn a_recreated_znode_has_another_inode() {
 }
 
 #[test]
-fn outdated_answers_are_ignored() {
+fn outdated_replies_are_ignored() {
     let mut table = InodeTable::new();
     let at = |mzxid| {
         let mut znode = znode(5);

@@ -1,4 +1,4 @@
-//! What the mirror answers after replies, events and time.
+//! What the metadata cache returns after replies, watch events and the passing of time.
 
 use znodefs::Zxid;
 
@@ -16,7 +16,7 @@ fn directory(children: i32) -> Znode {
     Znode { stat, ..Znode::default() }
 }
 
-/// Returns a mirror of the directory `/d` with the file `a`.
+/// Returns a cache that has the directory `/d` with the file `a`.
 fn metadata() -> MetadataCache {
     let mut metadata = MetadataCache::new();
     metadata.keep("/d", &mut directory(1), true, NOW);
@@ -119,7 +119,7 @@ fn the_root_of_a_chroot_can_be_deleted() {
 }
 
 #[test]
-fn a_late_answer_from_before_a_directory_was_followed_is_not_used() {
+fn a_late_reply_from_before_a_directory_was_followed_is_not_used() {
     let mut metadata = MetadataCache::new();
     let mut newer = directory(2);
     newer.stat.pzxid = Zxid(9);

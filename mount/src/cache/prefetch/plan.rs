@@ -13,19 +13,19 @@ use crate::cache::value_cache::AGE_MAX;
 use crate::options::limit::Limit;
 use crate::tree::Shape;
 
-/// The longest value to request. Longer ones would delay the replies that programs wait for.
+/// The longest value to prefetch. Longer ones would delay the replies that programs wait for.
 const VALUE_LENGTH_MAX: usize = 16 << 10;
 
-/// The largest directory to list.
+/// The maximum number of children of a directory whose listing is prefetched.
 pub(super) const CHILDREN_MAX: Limit = Limit::new(1024, 3);
 
-/// The size of the replies of one round in bytes.
+/// The maximum size of the replies to one round of prefetching, in bytes.
 const ROUND_BYTES_MAX: usize = 1 << 20;
 
 /// The estimated size of a name, a stat and an ACL in bytes.
 const ZNODE_BYTES: usize = 256;
 
-/// The number of znodes to consider for one round.
+/// The number of znodes to consider for one round of prefetching.
 const VISITS_MAX: Limit = Limit::new(4096, 3);
 
 /// What a program needs of a znode.
@@ -36,7 +36,7 @@ pub(super) enum Need {
     /// The attributes of a file.
     Attributes,
     Value,
-    /// The value of a symbolic link. `ls -l` reads those, but no file.
+    /// The target of a symbolic link. `ls -l` reads link targets, but no file contents.
     Target,
 }
 
@@ -50,7 +50,7 @@ pub(super) enum Scope {
 }
 
 impl Scope {
-    /// Returns the directory that contains all its znodes.
+    /// Returns the directory that contains all znodes of the scope.
     pub(super) fn top(&self) -> &str {
         match self {
             Scope::Tree(top) => top,
@@ -88,7 +88,8 @@ fn missing_bytes(replies: &ReplyCache, need: Need, znode: &str) -> Option<usize>
     }
 }
 
-/// Returns the missing znodes of a scope that fit into one round, the nearest to `last` first.
+/// Returns the uncached znodes of a scope that fit into one round of prefetching, starting at
+/// `last`, the znode that the program has just accessed.
 pub(super) fn missing<'a>(
     replies: &'a ReplyCache,
     need: Need,
@@ -110,8 +111,8 @@ pub(super) fn missing<'a>(
 
 type Paths<'a> = Box<dyn Iterator<Item = String> + 'a>;
 
-/// Returns the znodes of a scope depth first and by name, from `last` on and around. So a program
-/// with another order finds more of its answers after each round too.
+/// Returns the znodes of a scope depth first and by name, starting after `last` and wrapping
+/// around. So prefetching also helps a program that visits them in another order.
 fn visit<'a>(metadata: &'a MetadataCache, scope: &'a Scope, last: &'a str) -> Paths<'a> {
     let entries = move |directory: &str, after: &'a str| -> Paths<'a> {
         let names = metadata.around(directory, after);

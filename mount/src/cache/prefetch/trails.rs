@@ -1,6 +1,6 @@
-//! The paths that programs have used last, on servers that do not report ACLs. In a shared mount the
-//! kernel asks for the attributes of one directory after another, without naming the whole path.
-//! No I/O.
+//! Recently used paths, whose components are refreshed together on servers that do not report ACL
+//! changes. In a mount shared among users, the kernel sends a `GETATTR` for one component after
+//! another, and each would cost a round trip. No I/O.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,7 +13,7 @@ use crate::options::limit::Limit;
 /// The number of paths to remember.
 const TRAILS_MAX: Limit = Limit::new(8, 1);
 
-/// The number of znodes to refresh on each.
+/// The maximum number of components to refresh on each path.
 const LENGTH_MAX: Limit = Limit::new(32, 2);
 
 /// How often a path is refreshed without being used. Other programs may need only its beginning.

@@ -1,6 +1,6 @@
-//! Recognizes programs that access one entry of a listed directory after another. From the second
-//! entry on, each access that has needed a request allows some more in advance. Accesses to what
-//! was cached anyway count for nothing. No I/O; time is an input.
+//! Recognizes *walks*: programs that access one entry of a listed directory after another. From the
+//! second entry on, each cache miss and each use of a prefetched znode earns credit to prefetch
+//! more. Other cache hits earn none. No I/O; time is an input.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use crate::cache::metadata_cache::Entry;
 use crate::cache::replies::ReplyCache;
 use crate::options::limit::Limit;
 
-/// The number of znodes in one round.
+/// The maximum number of znodes in one round of prefetching.
 const WINDOW: usize = 256;
 
-/// The number of unused answers that a walk keeps track of.
+/// The maximum number of prefetched but unused znodes that a walk keeps track of.
 const AHEAD_MAX: Limit = Limit::new(32 * WINDOW, 2);
 
 /// The number of directories that the mount may follow although no program has accessed them.
@@ -28,12 +28,12 @@ const UNENTERED_MAX: Limit = Limit::new(1024, 1);
 const WALKS_MAX: Limit = Limit::new(16, 1);
 const OPENED_MAX: Limit = Limit::new(4096, 1);
 
-/// The pause that ends a walk.
+/// The idle time after which a directory walk counts as finished.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The number of znodes that one access allows. A directory stays followed, so it needs better
-/// evidence than a file. An access is expected if the walk has requested its znode, or if the thread
-/// enters a directory that it has found in a listing.
+/// How many znodes may be prefetched for each access. A prefetched directory stays followed, so
+/// directories earn less than files. An access is *expected* if its znode was prefetched, or if the
+/// thread enters a directory that it has found in a listing.
 const FOR_FILE: usize = 16;
 const FOR_DIRECTORY: usize = 2;
 const FOR_EXPECTED: usize = 128;
@@ -41,12 +41,14 @@ const FOR_EXPECTED: usize = 128;
 /// A directory that a program has opened.
 struct Opened {
     thread: u32,
-    /// The top of the tree, if the thread has also opened its parent or one of its entries.
+    /// The root of the tree that the thread is walking, if it has also opened this directory's
+    /// parent or a subdirectory.
     top: Option<Arc<str>>,
-    /// Whether the thread has opened it for its entries. `find` opens its working directory only to
-    /// return there, and the kernel may answer a listing without a request.
+    /// Whether the thread has opened the directory to list it. Neither `OPENDIR` nor `READDIR`
+    /// alone tells: `find` opens its working directory only to return there, and the kernel may
+    /// have cached the listing.
     is_listed: bool,
-    /// Whether any program has read its entries.
+    /// Whether any program has read the directory's entries.
     was_read: bool,
     at: Duration,
 }
@@ -58,11 +60,11 @@ struct Walk {
     /// The last znode that was accessed, and when.
     last: String,
     time: Duration,
-    /// The number of znodes that may be requested.
+    /// The number of znodes that may still be prefetched.
     allowed: usize,
-    /// The znodes that were requested and not accessed yet.
+    /// The znodes that were prefetched and not accessed yet.
     ahead: HashSet<String>,
-    /// Whether the program has waited for a znode that no round has requested.
+    /// Whether the program has had a cache miss since the last round of prefetching.
     has_waited: bool,
     /// Whether a task calls [`Walks::next_round`].
     is_running: bool,
@@ -75,7 +77,7 @@ impl Walk {
         self.time = now;
     }
 
-    /// Returns the ID if a task must be started.
+    /// Records a cache miss. Returns the walk's ID if its prefetch task must be started.
     fn start(&mut self) -> Option<u64> {
         self.has_waited = true;
         (!std::mem::replace(&mut self.is_running, true)).then_some(self.id)
@@ -87,7 +89,7 @@ pub(super) struct Walks {
     walks: Vec<Walk>,
     last_id: u64,
     unentered: HashSet<String>,
-    /// When these are next searched for the ones that are no longer followed.
+    /// When `unentered` is next cleared of the directories that are no longer followed.
     review_at: Duration,
 }
 
@@ -121,8 +123,8 @@ impl Walks {
         }
     }
 
-    /// Records that a thread opens a directory. If it has opened the parent too, a third
-    /// directory makes a walk through the tree evident.
+    /// Records that a thread opens a directory. If the thread has listed the parent, this begins a
+    /// walk through the tree, and prefetching starts with the next directory.
     pub(super) fn open(&mut self, thread: u32, directory: &Arc<str>, now: Duration) {
         let earlier = self.opened.peek(directory);
         let was_read = earlier.is_some_and(|earlier| earlier.was_read);
@@ -153,7 +155,7 @@ impl Walks {
         }
     }
 
-    /// Records an access. Returns a walk whose rounds must be started.
+    /// Records an access to a znode. Returns the ID of a walk whose prefetch task must be started.
     pub(super) fn access(
         &mut self,
         thread: u32,
@@ -179,7 +181,7 @@ impl Walks {
         };
         let is_on_its_way = was_requested && walk.is_running;
         if was_requested && is_missing && !is_on_its_way || walk.ahead.len() > AHEAD_MAX.get() {
-            // The program is slower than its answers expire, or skips most of them.
+            // Prefetched replies expire before the program uses them, or it skips most of them.
             walk.ahead.clear();
             walk.allowed = 0;
         }
@@ -187,7 +189,7 @@ impl Walks {
         if is_missing && !is_on_its_way { walk.start() } else { None }
     }
 
-    /// Returns whether a thread walks through directories, and has come to that of a znode.
+    /// Returns whether a thread is walking a directory tree that contains the znode.
     pub(super) fn is_walking(&self, thread: u32, znode: &str, now: Duration) -> bool {
         let leads_there = |walk: &Walk| {
             walk.need == Need::Directory
@@ -243,7 +245,7 @@ impl Walks {
         let unentered = &mut self.unentered;
         if unentered.len() >= UNENTERED_MAX.get() && replies.now >= self.review_at {
             self.review_at = replies.now + PAUSE_MAX;
-            // A deletion and a new connection end the following.
+            // A directory is no longer followed after its deletion or a reconnection.
             unentered.retain(|directory| replies.metadata.entry(directory).is_some());
         }
         let mut may_follow = |znode: &String| {
@@ -255,8 +257,8 @@ impl Walks {
             unentered.extend(has_room.then(|| znode.clone()));
             has_room
         };
-        // At the limit the search ends, or each access of a program with another order would scan
-        // the whole directory in vain.
+        // Stop at the limit of followed directories. Skipping ahead instead could scan the whole
+        // directory in vain at each access.
         let round: Vec<_> = missing(replies, walk.need, &walk.scope, &walk.last)
             .filter(|znode| !walk.ahead.contains(znode))
             .take_while(|znode| may_follow(znode))

@@ -1,4 +1,4 @@
-//! Decides which states and names the mirror may keep, and whether they expire.
+//! Decides which states and listings the metadata cache may keep, and whether they expire.
 
 use znodefs::{Permissions, path};
 
@@ -7,21 +7,23 @@ use crate::cache::Moment;
 use crate::tree::Znode;
 
 impl ReplyCache {
-    /// Records that the watch is another one, which may report other changes.
+    /// Empties the metadata cache because the mount's watch was lost or reports other changes than
+    /// before.
     pub(crate) fn reset_metadata(&mut self) {
         self.metadata.restart();
         self.journal.interrupt();
         self.attributes_asked = None;
     }
 
-    /// Records the request for events about attributes. The ACLs in earlier replies may change
-    /// unreported.
+    /// Records that watch events for ACLs were requested, and empties the metadata cache: the ACLs
+    /// cached so far may have changed without an event.
     pub(crate) fn attribute_events_requested(&mut self) -> Moment {
         self.reset_metadata();
         *self.attributes_asked.insert(self.moment())
     }
 
-    /// Records that the server has granted the request of that moment.
+    /// Records that the server has granted the watch events for ACLs that were requested at
+    /// `asked`.
     pub(crate) fn attribute_events_granted(&mut self, asked: Moment) {
         self.metadata.has_all_events |= self.attributes_asked == Some(asked);
     }
@@ -43,11 +45,11 @@ impl ReplyCache {
         }
     }
 
-    /// Caches a znode that this mount has created. Its event shows the ACL as the server has stored
-    /// it, if it has a description.
+    /// Caches a znode that this mount has created. Prefers the state in the echo, if any, which has
+    /// the ACL as the server has stored it.
     pub(crate) fn keep_created(&mut self, as_of: Moment, path: &str, znode: &Znode) {
         let mut state = self.metadata.kind(path).unwrap_or(znode).clone();
-        // A creation follows only a znode with null data.
+        // A `create` makes the connection follow the new znode only if its data is null.
         let follows = znode.null_data == Some(true);
         self.keep_state(as_of, path, &mut state, follows);
         if follows {
@@ -55,7 +57,7 @@ impl ReplyCache {
         }
     }
 
-    /// Caches the children that a request of that moment has listed.
+    /// Caches a listing that was requested at `asked`, unless the directory was deleted since.
     pub(crate) fn keep_names(
         &mut self,
         asked: Moment,
@@ -73,7 +75,8 @@ impl ReplyCache {
         self.metadata.last_known(znode)
     }
 
-    /// Markers and the statistics of quotas change without events.
+    /// Returns whether a znode's metadata may be cached. Below `/zookeeper`, markers and quota
+    /// statistics change without watch events.
     fn is_mirrored(&self, znode: &str) -> bool {
         self.is_caching && !(self.is_whole_tree && path::is_within(znode, "/zookeeper"))
     }

@@ -1,5 +1,6 @@
-//! The one place that tells whether a znode is absent without asking a server. The kernel never
-//! caches that, since it would go on using the answer until the name has expired.
+//! The one place that tells whether a znode is absent without asking a server. The kernel gets no
+//! cacheable negative dentries, since it would keep using one after a remote creation until the
+//! dentry is expired.
 
 use std::ffi::OsStr;
 
@@ -13,18 +14,18 @@ use crate::naming::{self, FileName};
 /// What a caller accepts as proof that a znode is absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Proof {
-    /// It was deleted here or not found, and no event has reported it since.
+    /// The znode was deleted locally or not found, and no watch event has reported it since.
     Reply,
-    /// The present names of its directory are cached, and lack it.
+    /// The cached listing of the directory is current, and lacks the znode.
     Listing,
-    /// The names that watchers were told lack it, and no event is still to be told. No event
-    /// reports a znode that its ACL hides from the mount, so a creation may still fail.
+    /// The znode is not announced, and no change of it waits for replay. A znode that the mount may
+    /// not read causes no watch events, so a creation may still fail.
     Events,
 }
 
 impl KernelView {
     pub(crate) fn is_absent(&mut self, znode: &str, proof: Proof) -> bool {
-        // A request may have found a znode that no event reports.
+        // An announced znode may exist without any watch event, if the mount may not read it.
         if self.announced().child(znode).is_some() {
             return false;
         }
@@ -46,7 +47,8 @@ impl KernelView {
         }
     }
 
-    /// Records that a lookup requested at a moment has not found a name, unless that has changed.
+    /// Caches that a lookup requested at `asked` has found no znode, unless a watch event has come
+    /// since.
     pub(crate) fn keep_absence(&mut self, asked: Moment, parent: u64, name: &OsStr) {
         let Some(directory) = self.inodes.get(parent).filter(|inode| inode.is_live()) else {
             return;

@@ -1,5 +1,5 @@
-//! Checks that the parts of the view say the same about each znode, for the simulator. What the
-//! kernel has and what watchers were told lag on purpose, so they may only be older.
+//! Checks that the parts of the view agree about each znode, for the simulator. The inodes and the
+//! announced state lag on purpose, so they may be older than the cached replies.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use super::KernelView;
 use crate::cache::Inode;
 
 impl KernelView {
-    /// Describes the first contradiction.
+    /// Describes the first inconsistency between the parts of the view, if any.
     pub(crate) fn disagreement(&self) -> Option<String> {
         let mut numbers = self.replies.removed.iter().map(|(number, _)| number);
         let unknown = |number: &&u64| self.inodes.get(**number).is_none();

@@ -1,7 +1,8 @@
-//! The inodes of a znode other than the one under its own name: that of `lock@pid=7`, of a file that a
-//! rename has replaced, and of a renamed file whose target has kept the name. The kernel reports a
-//! change only for the inode that it was made through, so the helper repeats it for each *alias*.
-//! Remote changes reach aliases with their replay, and local ones through the [`Relays`].
+//! The inodes of a znode other than the one under its own name: that of `lock@pid=7`, of a file
+//! that a rename has replaced, and of a renamed file whose target's inode has kept the dentry. The
+//! kernel sends inotify events only for the inode that a change was made through, so the helper
+//! replays the change for each *alias*. Remote changes reach aliases with their normal replay, and
+//! local ones through the [`Relays`].
 
 use std::collections::VecDeque;
 
@@ -9,7 +10,7 @@ use super::KernelView;
 use crate::cache::Inode;
 use crate::naming::has_suffix;
 
-/// What the watchers of an alias are to learn.
+/// The kind of inotify event to raise on an alias.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Relayed {
     Write,
@@ -55,8 +56,9 @@ impl KernelView {
         numbers.into_iter().for_each(|number| self.relay_to(number, change));
     }
 
-    /// Ends the watches of a znode's replaced files, as a disk would, except for the oldest and the newest.
-    /// A reloader that adds its watch again after each event keeps one more inode with each rename.
+    /// Ends the inotify watches of a znode's retired inodes, except for the two oldest and the two
+    /// newest. A program that adds its watch again after each event would otherwise pin one more
+    /// inode with each rename.
     pub(crate) fn limit_retired(&mut self, znode: &str) {
         const KEPT_AT_EACH_END: usize = 2;
         let numbers = self.aliases(znode).map(|inode| inode.number);
@@ -66,7 +68,8 @@ impl KernelView {
         }
     }
 
-    /// Queues a local rename, before the inodes follow it. Those that keep an old file cannot.
+    /// Queues a local rename for the aliases of its source, before the inodes move. Retired inodes
+    /// that keep an old file cannot move, and get a removal.
     pub(super) fn relay_rename(&mut self, from: &str) {
         self.relay(from, Relayed::Move);
         let left: Vec<_> = self.inodes.retired_within(from).map(|inode| inode.number).collect();

@@ -1,4 +1,5 @@
-//! The events about ACLs and hidden children, which only `znoded` sends, on request.
+//! *Attribute events*: watch events about changed ACLs, and about *hidden* children, which the
+//! mount may not read. Only `znoded` sends them, on request.
 
 mod closed;
 
@@ -16,15 +17,15 @@ use crate::metadata::Metadata;
 use crate::options::limit::Limit;
 use crate::tree::Znode;
 
-/// How many transactions that have changed hidden children are remembered.
+/// How many zxids of creations and deletions of unreadable znodes are remembered.
 const HIDDEN_MAX: Limit = Limit::new(4096, 2);
 
-/// The events about attributes on the present connection.
+/// The state for watch events about ACLs and unreadable children.
 #[derive(Default)]
 pub(super) struct AttributeEvents {
-    /// Whether the server must be asked for them.
+    /// Whether the request to enable these watch events is still to be sent.
     pub(super) is_wanted: bool,
-    /// The state that the next event describes.
+    /// The state of the znode that the next watch event carries.
     described: Option<Znode>,
     /// The pending `setACL` requests of this mount, with their paths.
     pub(super) own: Vec<(u64, String)>,
@@ -34,17 +35,19 @@ pub(super) struct AttributeEvents {
     hidden: BTreeSet<Zxid>,
     /// By directory and name, the znodes that programs know although the mount may not read them.
     concealed: BTreeMap<Box<str>, BTreeMap<Box<str>, Concealed>>,
-    /// The directories in which one of these may have been deleted.
+    /// The directories to list again, because an announced but unreadable entry may have been
+    /// deleted.
     pub(super) doubtful: BTreeSet<Box<str>>,
-    /// The directories that are or were closed to the mount.
+    /// The directories that an ACL makes or has made unreadable for the mount.
     gaps: BTreeMap<Box<str>, closed::Gap>,
 }
 
 #[derive(Clone, Copy)]
 struct Concealed {
-    /// Its changes after this transaction are not reported.
+    /// The znode's changes after this zxid have caused no watch events.
     since: Zxid,
-    /// Whether it was readable before. The others are not worth a listing for each hidden change.
+    /// Whether the mount could once read the znode. Only then is its directory listed again
+    /// whenever an unreadable child is created or deleted.
     was_readable: bool,
 }
 
@@ -59,7 +62,8 @@ impl AttributeEvents {
         self.concealed.get_mut(path::parent(znode)?)?.remove(path::name(znode))
     }
 
-    /// Returns what has happened to a readable znode while the mount could not read it.
+    /// Returns the changes that were missed while a znode, now readable, was unreadable for the
+    /// mount.
     fn hidden_changes(
         &mut self,
         announcer: &Announcer,
@@ -77,13 +81,13 @@ impl AttributeEvents {
         }
     }
 
-    /// Forgets the hidden znodes of a directory that no program can watch.
+    /// Forgets the unreadable znodes of a directory that the kernel has evicted.
     pub(super) fn release(&mut self, directory: &str) {
         self.concealed.remove(directory);
         self.gaps.remove(directory);
     }
 
-    /// Passes an event to the mirror.
+    /// Applies a watch event to the metadata cache.
     pub(super) fn update_metadata(&mut self, change: &ZnodeChange, replies: &mut ReplyCache) {
         let state = self.described.take();
         if change.is_of_names() {
@@ -92,7 +96,8 @@ impl AttributeEvents {
         replies.metadata.reported(change, state, replies.now);
     }
 
-    /// Processes the end of a request, which may have set an ACL without an event.
+    /// Invalidates the cached ACL when a local `setACL` ends, if the server sends no watch events
+    /// for ACLs.
     pub(super) fn end_own_acl(&mut self, request_id: u64, replies: &mut ReplyCache) {
         for (_, znode) in self.own.extract_if(.., |(id, _)| *id == request_id) {
             if !replies.metadata.has_all_events {
@@ -104,7 +109,8 @@ impl AttributeEvents {
 }
 
 impl KernelView {
-    /// Records the rest of the event that a filtered watch reports next, and the state that it describes.
+    /// Stores the details that a filtered watch adds to the next event, including the znode's new
+    /// state.
     pub(crate) fn expect_detail(&mut self, detail: &EventDetail, state: Option<Znode>) {
         self.described.expect(detail);
         self.attributes.described = state;
@@ -115,7 +121,7 @@ impl KernelView {
         self.attributes.unannounced.remove(znode)
     }
 
-    /// Schedules the request for events about attributes.
+    /// Schedules the request that enables watch events for ACLs and unreadable children.
     pub(crate) fn want_attribute_events(&mut self) {
         self.attributes.is_wanted = true;
         self.effects.wake();
@@ -147,12 +153,13 @@ impl KernelView {
         }
     }
 
-    /// Queues `IN_ATTRIB` if another client has changed something that programs see, and the changes
-    /// that the former ACL has hidden: `install`, `cp -a` and users of `mktemp` set the mode last.
+    /// Queues `IN_ATTRIB` if a remote ACL change is visible to programs. Also queues the changes
+    /// that were missed while the old ACL denied reading: `install`, `cp -a` and users of `mktemp`
+    /// set the mode last.
     fn announce_acl(&mut self, ZnodeChange { path: znode, zxid, after, .. }: &ZnodeChange) {
         let is_own = self.attributes.own.iter().any(|(_, own)| own == znode);
         let held = self.inodes.at_path(znode).next();
-        // An inode that has followed a rename still has the ACL of its former name.
+        // An inode that has moved with a rename still has the ACL of the source znode.
         let known = held.filter(|it| it.knowledge() == Knowledge::Described).map(|it| &it.znode);
         let before = self.replies.metadata.entry(znode).map(|entry| &entry.znode).or(known);
         let is_visible = match &self.attributes.described {
@@ -160,7 +167,7 @@ impl KernelView {
             Some(now) => {
                 before.is_none_or(|it| it.acl == now.acl || shown(&it.acl) != shown(&now.acl))
             }
-            // The replay of a hidden znode needs its last state.
+            // The znode has become unreadable, so a replay needs the last state from an inode.
             None => held.is_some(),
         };
         let described = self.attributes.described.as_ref().map(|state| state.stat);
@@ -205,8 +212,8 @@ impl KernelView {
         }
     }
 
-    /// Queues the deletion of the hidden znodes that a listing lacks. `changed` is the last
-    /// transaction that has changed it.
+    /// Queues the deletion of the announced but unreadable znodes that the listing `names` lacks.
+    /// `changed` is the directory's pzxid.
     pub(crate) fn queue_hidden_deletions(
         &mut self,
         directory: &str,
@@ -238,7 +245,7 @@ impl KernelView {
             self.attributes.doubtful.insert(directory.into());
             self.effects.wake();
         }
-        // It may be the target of a rename.
+        // The unreadable child may be the target of a rename.
         self.last_written = zxid;
         self.attributes.hidden.extend(zxid);
         if self.attributes.hidden.len() > HIDDEN_MAX.get() {

@@ -26,17 +26,20 @@ pub(crate) enum Outcome<'a> {
     Listed(u64, Option<Moment>),
     /// The znode at a path has got this ACL from a rename, or from a private directory above it.
     AclReplaced(&'a str, &'a Arc<[Acl]>),
-    /// An exchange, or the file lock of a file in an area, has created the znode at a path again.
+    /// A `RENAME_EXCHANGE`, or a file lock in a lock area, has recreated the znode at a path.
     Recreated(&'a str, Stat),
     Exchanged(Dentry<'a>, Dentry<'a>),
-    /// A local rename that has begun after this transaction has ended at this path. No late replay
-    /// may take it for an earlier file.
+    /// A local rename onto this path, begun after this zxid, has completed. Queued remote changes
+    /// of the earlier file there must not be replayed on the new one.
     NameTaken(&'a str, Zxid),
-    /// The kernel reports an existing file as created, so watchers must also hear of its deletion.
+    /// A `CREATE` has opened an existing file. The kernel sends `IN_CREATE`, so a later deletion
+    /// must not be merged away in the replay queue.
     OpenedAsNew(&'a str),
-    /// A thread may have reached this inode by an old name until now.
+    /// Until now, a thread may have reached this inode through a dentry from before a remote
+    /// rename.
     ReachedByOldName(u64),
-    /// Neither this reply nor earlier pending ones may be cached.
+    /// A call was answered from memory instead of by a server. Neither its result nor the replies
+    /// in flight may be cached.
     AnsweredFromMemory,
 }
 
@@ -71,8 +74,8 @@ impl KernelView {
         }
     }
 
-    /// Records a new znode and counts its lookup. Also returns the moment as of which the znode is
-    /// known, unless another client may have changed it.
+    /// Records a local creation and counts its lookup. Also returns the moment as of which the
+    /// znode may be cached, unless another client may have changed it.
     pub(crate) fn created(
         &mut self,
         asked: Moment,
@@ -113,7 +116,7 @@ impl KernelView {
         self.relay(&inode.path, Relayed::Attributes);
     }
 
-    /// Records a local removal, and returns the inode that has lost its name.
+    /// Records a local removal, and returns the inode that has lost its dentry.
     pub(crate) fn unlinked(&mut self, dentry: Dentry) -> Option<u64> {
         self.inodes.unlink(dentry.parent, dentry.name)
     }
@@ -127,7 +130,8 @@ impl KernelView {
         created: &HashMap<String, Stat>,
         kept: Option<Arc<[Acl]>>,
     ) -> Option<u64> {
-        // After a lost reply the inode would keep its stat, and pass for a successor of the target.
+        // After a lost reply the target's stat is unknown. With the source's czxid, the moved inode
+        // would look like a later znode at the target's path.
         if kept.is_some() && !created.contains_key(to_path) {
             self.drop_source(from, to, false);
         }
@@ -140,14 +144,14 @@ impl KernelView {
         replaced
     }
 
-    /// Records that the kernel gives a new name to an inode that does not show the renamed znode.
-    /// With `lives_on`, only the type differs.
+    /// Handles a local rename whose source inode does not match the renamed znode: detaches the
+    /// inode, and expires the target's dentry. With `lives_on`, only the file type differs.
     pub(crate) fn drop_source(&mut self, from: Dentry, to: Dentry, lives_on: bool) {
         if let Some(source) = self.inodes.find(from.parent, from.name) {
             self.inodes.vanish(source.number, lives_on);
         }
         self.effects.expire(vec![(to.parent, to.name.into())]);
-        // It may be one that has followed a remote rename, and would show another file.
+        // The moved dentry may be stale after a remote rename, and point to another file.
         self.renames.old_dentries.carry(from.parent, to.parent);
     }
 
@@ -160,7 +164,7 @@ impl KernelView {
     pub(crate) fn last_content(&mut self, inode: &Inode) -> Option<Bytes> {
         self.removed_content(inode.number).or_else(|| {
             let value = self.replies.values.last(&inode.path)?;
-            // The znode of a replaced file has the value of its successor.
+            // After a rename onto the file, the same znode may hold the value of the new file.
             let is_own = value.stat.czxid == inode.czxid()
                 && (value.stat.mzxid <= inode.existed_at()
                     || !inode.is_replaced_since(inode.existed_at()));

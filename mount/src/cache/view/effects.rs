@@ -20,9 +20,10 @@ pub(crate) enum ViewEffect {
 #[derive(Default)]
 pub(crate) struct Effects {
     immediate: Vec<ViewEffect>,
-    /// Left to tasks, since the kernel expires a name only between the requests in its directory.
+    /// Dentries that tasks will expire, since that waits for the requests in their directory.
     pub(super) expiring: Expiring,
-    /// Files that a rename has moved into a directory which the watch filter may lack.
+    /// Files that a rename has moved into a directory which the mount may not follow yet, with its
+    /// zxid.
     pub(super) unfollowed: Vec<(String, Zxid)>,
 }
 
@@ -56,7 +57,7 @@ impl Effects {
         }
     }
 
-    /// Makes the kernel look up these names in these directories again.
+    /// Queues dentries, given as parent inode and name, to be expired.
     pub(super) fn expire(&mut self, names: Vec<(u64, String)>) {
         if !names.is_empty() {
             self.wake();
@@ -66,7 +67,7 @@ impl Effects {
         }
     }
 
-    /// Invalidates the name of an inode, and the listing that shows it.
+    /// Expires the dentry of an inode, and invalidates the listing of its parent.
     pub(super) fn expire_name_of(&mut self, inode: &Inode) {
         self.forget_listing(inode.parent);
         self.expire(vec![(inode.parent, inode.name.to_string())]);

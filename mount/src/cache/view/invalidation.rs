@@ -1,5 +1,5 @@
-//! Invalidates what the kernel and this process have cached when a change is reported: attributes
-//! and listings at once, names as soon as no request blocks their directory.
+//! Invalidates what the kernel and this process have cached when a watch event arrives: attributes
+//! and listings at once, dentries as soon as no request blocks their directory.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -17,19 +17,21 @@ use crate::naming;
 /// For how long the kernel may use the attributes of an inode: their validity, and a margin.
 const SHOWN_TIME_MAX: Duration = ACL_VALIDITY.saturating_mul(3);
 
-/// What a lost connection leaves to do in a large table, which would delay the reconnection.
+/// The invalidation that is deferred after a lost connection, because invalidating a large inode
+/// table at once would delay the reconnection.
 #[derive(Default)]
 pub(super) struct Outdated {
-    /// The inodes whose names are still to be expired.
+    /// The inodes whose dentries are still to be expired.
     inodes: Vec<u64>,
-    /// Whether a task works on them.
+    /// Whether a task is invalidating `inodes`.
     has_task: bool,
-    /// How often each directory is open. Otherwise the next open discards the kernel's listing.
+    /// The number of file handles of each open directory, whose listing must be invalidated at
+    /// once. For other directories, the next `OPENDIR` discards the kernel's listing.
     open_directories: HashMap<u64, usize>,
 }
 
 impl Outdated {
-    /// Returns whether names are still to be expired.
+    /// Returns whether dentries are still to be expired.
     pub(super) fn is_pending(&self) -> bool {
         !self.inodes.is_empty()
     }
@@ -98,8 +100,8 @@ impl KernelView {
         }
     }
 
-    /// Records that a znode was created here under another name than requested, so that programs
-    /// that watch the directory are notified.
+    /// Queues `IN_CREATE` for the real name of a znode that a local program has created with a
+    /// suffix.
     pub(crate) fn report_under_own_name(&mut self, inode: &Inode, answered: Zxid) {
         if self.is_announcing {
             self.announcer.created_with_suffix(&inode.path, inode.shape, inode.czxid(), answered);
@@ -110,8 +112,8 @@ impl KernelView {
         }
     }
 
-    /// Reports a local change of a file that the kernel has reported too early or under another name,
-    /// and with `is_closed` also its close.
+    /// Queues another `IN_MODIFY` for a local write whose event came before the commit or under
+    /// another name. With `is_closed`, also queues `IN_CLOSE_WRITE`.
     pub(crate) fn announce_own_change(&mut self, znode: &str, zxid: Zxid, is_closed: bool) {
         if self.is_announcing {
             self.announcer.set_unnoticed(znode, zxid, !is_closed);
@@ -119,8 +121,9 @@ impl KernelView {
         }
     }
 
-    /// Marks the inodes of a znode whose deletion is not part of a rename. After a gap in the events,
-    /// or another deletion, they may be those of a predecessor.
+    /// Marks the inodes of a znode whose deletion is not part of a rename. Does nothing after lost
+    /// events or with another deletion queued: the inodes may then belong to an earlier znode at
+    /// the same path.
     fn mark_removed(&mut self, change: &ZnodeChange) {
         if change.kind != ZnodeChangeKind::Deleted {
             self.last_written = change.zxid;
@@ -134,7 +137,7 @@ impl KernelView {
 }
 
 impl Caches<'_> {
-    /// Invalidates the listings and names that a change affects.
+    /// Invalidates the listings and dentries that a change affects.
     pub(super) fn invalidate_names(&mut self, change: &ZnodeChange) {
         if !self.replies.is_caching {
             return;
@@ -159,7 +162,8 @@ impl Caches<'_> {
         self.effects.expire(names);
     }
 
-    /// Invalidates other names of a znode after a local change.
+    /// After a local change, expires the znode's other dentries, such as `NAME@dir`, which the
+    /// kernel has not updated.
     pub(super) fn invalidate_other_names(&mut self, change: &ZnodeChange) {
         if !self.replies.is_caching {
             return;
@@ -181,11 +185,11 @@ impl Caches<'_> {
         self.effects.expire(names);
     }
 
-    /// Makes the kernel look up the names of all directories again, which nothing else invalidates.
+    /// Expires the dentries of all accessed directories, which a lost connection leaves valid.
     pub(crate) fn expire_directories(&mut self) {
         let held = self.inodes.iter().filter(|it| it.is_accessed_directory() && !it.is_root());
         let mut names: Vec<_> = held.map(|it| (it.parent, it.name.to_string())).collect();
-        // The order of the table differs between runs.
+        // Sort for determinism: the order of a hash map differs between runs.
         names.sort_unstable();
         self.effects.expire(names);
     }
@@ -212,12 +216,12 @@ impl Caches<'_> {
                 || inode.shown_at.is_none_or(|at| self.replies.now < at + SHOWN_TIME_MAX)
                 || self.outdated.open_directories.contains_key(&inode.number)
         };
-        // The kernel caches no answer to the replay helper.
+        // The kernel caches no reply to the replay helper.
         let accessed = self.inodes.iter().filter(|inode| inode.is_accessed);
         let (urgent, later): (Vec<_>, Vec<_>) = accessed.partition(is_urgent);
         let [urgent, later] = [urgent, later].map(|inodes| {
             let mut numbers: Vec<_> = inodes.into_iter().map(|inode| inode.number).collect();
-            // The order of the table differs between runs.
+            // Sort for determinism: the order of a hash map differs between runs.
             numbers.sort_unstable();
             numbers
         });
@@ -254,8 +258,9 @@ impl Caches<'_> {
     }
 }
 
-/// A directory keeps its name until the comparison finds it deleted. Before Linux 6.2 expiring it,
-/// and on any kernel a failed lookup, would make getcwd(3) fail and detach the mounts below it.
+/// Returns whether an inode's dentry stays valid in an outage, as that of a persistent directory
+/// does. Expiring it before Linux 6.2, or a failed lookup on any kernel, would make getcwd(3) fail
+/// and detach the mounts below it.
 fn keeps_name_in_outage(inode: &Inode) -> bool {
     inode.shape.is_directory() && inode.znode.stat.ephemeral_owner == SessionId(0)
 }

@@ -17,9 +17,10 @@ impl KernelView {
     ) -> Inode {
         let mut inode = self.add_replayed_lookup(dentry, shape, path, znode);
         self.accessed(inode.number);
-        // Merged with its deletion, a creation would give no event, although a program has seen it.
+        // A program has seen the znode, so its queued creation must not be merged with a later
+        // deletion into no event.
         self.announcer.changes.stop_merging(path);
-        // A renamed inode was accessed in another directory.
+        // After a rename, an accessed inode may have a parent that is not marked as accessed yet.
         self.accessed(dentry.parent);
         inode.is_accessed = true;
         inode
@@ -48,13 +49,13 @@ impl KernelView {
         self.inodes.add_placeholder(dentry, shape, path).clone()
     }
 
-    /// Counts another lookup of an inode, which may have lost its name.
+    /// Counts another lookup of an inode, which may have lost its dentry.
     pub(crate) fn look_up_again(&mut self, number: u64) -> Option<Inode> {
         self.inodes.look_up_again(number).cloned()
     }
 
-    /// Records the type with which a listing shows a znode, since the survey of its directory may
-    /// come only after that has changed.
+    /// Records the file type that a listing shows for a znode, since the type may change before the
+    /// directory is surveyed.
     pub(crate) fn listed_as(&mut self, path: &str, shape: Shape, znode: &Znode) {
         if self.is_announcing && shape.is_name() {
             let child = Child::new(&znode.stat, AnnouncedKind::of(shape));
@@ -100,7 +101,8 @@ impl KernelView {
     }
 }
 
-/// Records that programs see an inode. Returns whether it is a directory to be listed.
+/// Adds an inode that programs see to the announced state. Returns whether it is a directory that
+/// needs a survey.
 fn tell_seen(announced: &mut Announced, inode: &Inode) -> bool {
     if inode.shape == Shape::Data || !inode.is_live() {
         return false;

@@ -35,13 +35,14 @@ use old_dentries::OldDentries;
 use pending::PendingRenames;
 use proofs::{Proofs, UnconfirmedRename};
 
-/// How long after the expiry of an old name a request may arrive from a thread that has used it.
+/// How long after a stale dentry has expired a request may still arrive from a thread that resolved
+/// it before.
 pub(crate) const LATE_REQUEST: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Renames {
     pub detector: RenameDetector,
-    /// The last transaction that has deleted a [special](KernelView::is_special) znode.
+    /// The last transaction that has deleted a directory, a symbolic link or an ephemeral znode.
     pub special_deletion: Option<Zxid>,
     pub candidate: Option<Candidate>,
     pending: BTreeMap<Zxid, PendingRename>,
@@ -49,10 +50,11 @@ pub(super) struct Renames {
     pub proofs: Proofs,
 }
 
-/// The latest transaction, whose events so far are those of a rename. One more would disprove that.
+/// The latest transaction, if its watch events so far form a rename. A further event with the same
+/// zxid would disprove that.
 pub(super) struct Candidate {
     rename: Rename,
-    /// Whether its target was an existing file.
+    /// Whether the rename's target was an existing file.
     replaces: bool,
 }
 
@@ -97,7 +99,8 @@ impl KernelView {
         PendingRenames { renames, inodes, replies, announcer }
     }
 
-    /// Follows the detected rename, unless the `next` event belongs to its transaction.
+    /// Moves the inodes of the detected rename, if any, once its transaction is complete: `next`,
+    /// the zxid of the next watch event, is another one or `None`.
     pub(super) fn end_transaction(&mut self, next: Option<Zxid>) {
         let complete = self.renames.candidate.take_if(|it| Some(it.rename.zxid) != next);
         if let Some(Candidate { rename, replaces }) = complete {
@@ -114,7 +117,7 @@ impl KernelView {
         }
     }
 
-    /// Moves the inodes at a path that late answers have added after the event of their rename.
+    /// Moves the inodes that late replies have added at the source of a queued rename.
     pub(crate) fn move_late_inodes(&mut self, znode: &str) {
         let queued = self.changes().renames().filter(|rename| path::is_within(znode, &rename.from));
         for rename in queued.cloned().collect::<Vec<_>>() {
@@ -123,18 +126,19 @@ impl KernelView {
     }
 
     /// Moves the inodes at and below the source of a rename, if programs may hold any. The replay
-    /// calls it again for those that late answers have added.
+    /// calls this again for the inodes that late replies have added.
     pub(crate) fn move_inodes(&mut self, rename: &Rename) {
         let held = self.inodes.within(&rename.from).into_iter();
         let held = held.filter_map(|number| self.inodes.get(number));
         let mut moved: Vec<_> =
             held.filter(|it| self.pending_renames().is_moved_by(it, rename)).cloned().collect();
-        // An inode that only the helper has seen would keep its number from the target.
+        // Even an inode that only the helper has seen moves into an accessed directory. Left
+        // behind, it would occupy the inode number that the target needs.
         let is_shown = !rename.keeps_target && self.is_in_accessed_directory(&rename.to);
         if !moved.iter().any(|inode| inode.is_accessed || is_shown) {
             return;
         }
-        // The helper renames the first one.
+        // The helper renames the first inode, so put retired ones last.
         moved.sort_by_key(|inode| self.inodes.is_retired(inode.number));
         for inode in &moved {
             if inode.path == rename.from && has_suffix(&inode.name) {
@@ -180,7 +184,8 @@ impl KernelView {
         }
     }
 
-    /// Queues what has happened to a moved file before a filtered watch followed its directory.
+    /// Queues a write or deletion of a renamed file that happened before the mount followed its new
+    /// directory.
     pub(crate) fn queue_changes_since_move(
         &mut self,
         file: &str,
@@ -196,14 +201,16 @@ impl KernelView {
         let is_reported = self.changes().deletions(file).any(|it| it > Some(moved));
         if !is_reported {
             self.caches().forget_attributes(file);
-            // A file that was deleted unseen seems to have followed the next rename of its directory.
+            // Date the change after the rename, even if the file was deleted unnoticed before its
+            // directory was renamed.
             let zxid = as_of.max(Zxid(moved.0.saturating_add(1)));
             self.announcer.changes.queue_event(file, kind, Some(zxid), moved);
             self.effects.wake();
         }
     }
 
-    /// Records that the helper gives the source of a rename its new name, if that has a place.
+    /// Records that the helper has renamed the source inode to `to`. `None` means a directory that
+    /// the kernel does not hold.
     pub(crate) fn arrive(&mut self, rename: &Rename, to: Option<Dentry>) {
         let Some(inode) =
             self.pending_renames().source_of(rename).filter(|it| it.is_live()).cloned()
@@ -227,7 +234,8 @@ impl KernelView {
         self.accessed(to.parent);
     }
 
-    /// Records that a rename was replayed, and ends the inodes that have not followed it.
+    /// Records that a rename was replayed, and marks the inodes that are still at its source as
+    /// deleted.
     pub(crate) fn finish_rename(&mut self, rename: &Rename) {
         let has_directories = self.renames.moves_directories(rename.zxid);
         self.renames.end(rename, &mut self.inodes);
@@ -236,7 +244,8 @@ impl KernelView {
         self.moved_to(&rename.from);
         if has_directories {
             self.moved_to(&rename.to);
-            // The inodes of late answers have missed these.
+            // Inodes that late replies have added were not at the target yet when these changes
+            // invalidated its dentries.
             for znode in self.changes().within(&rename.to) {
                 let path = znode.to_string();
                 let kind = ZnodeChangeKind::Created;

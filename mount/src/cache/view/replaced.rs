@@ -25,8 +25,8 @@ impl KernelView {
         Replacements { inodes, replies, effects }
     }
 
-    /// Returns whether a znode is known to be a directory, a link or ephemeral. The watchers of these
-    /// learn of their deletion, even if it is a part of a rename.
+    /// Returns whether a znode is known to be a directory, a symbolic link or ephemeral. If a
+    /// rename replaces such a znode, its deletion is replayed separately.
     pub(super) fn is_special(&self, znode: &str) -> bool {
         let is_special =
             |shape, it: &Znode| shape != Shape::File || it.stat.ephemeral_owner != SessionId(0);
@@ -40,9 +40,10 @@ impl KernelView {
         }
     }
 
-    /// Completes a view that was taken over, before its open files are counted.
+    /// Restores the retired inodes in a take-over. Call this before the open files are counted.
     pub(crate) fn load_replacements(&mut self, saved: Vec<SavedReplacement>) {
-        // A mount of 0.4 saves none, but may owe events to the watchers of replaced files.
+        // Version 0.4 saves no replacements, so derive them from its queued renames: the watchers
+        // of the replaced files still need events.
         for rename in self.announcer.changes.renames().filter(|rename| rename.keeps_target) {
             let replacement =
                 Replacement { zxid: rename.zxid, keeps_znode: true, is_proven: false };
@@ -53,7 +54,7 @@ impl KernelView {
 }
 
 impl Replacements<'_> {
-    /// Counts an open file that has found the state of a transaction.
+    /// Counts a new file handle, which has seen the znode as of the zxid `found`.
     pub(crate) fn file_opened(&mut self, number: u64, found: Zxid, is_write_only: bool) {
         self.inodes.count_open(number, found, is_write_only);
     }
@@ -64,7 +65,8 @@ impl Replacements<'_> {
         self.revive(number);
     }
 
-    /// Counts the beginning (1) or the end (-1) of an open, which must find a retired inode unchanged.
+    /// Counts the beginning (1) or the end (-1) of an `OPEN`. Meanwhile a retired inode keeps its
+    /// old file.
     pub(crate) fn count_pending_open(&mut self, number: u64, change: i32) {
         self.inodes.count_pending_open(number, change);
         self.revive(number);
@@ -77,7 +79,8 @@ impl Replacements<'_> {
         }
     }
 
-    /// Leaves the old file to the programs that have it open, and frees its name for the new one.
+    /// Applies a remote rename onto a znode. Inodes that it retires keep the old value, and their
+    /// dentries expire.
     pub(crate) fn replace(&mut self, znode: &str, replacement: Replacement) {
         for inode in self.inodes.replace(znode, replacement) {
             let last = self.replies.values.peek(znode);
@@ -91,8 +94,9 @@ impl Replacements<'_> {
         }
     }
 
-    /// Like [`Self::replace`]. If programs know the inode of the rename's source, that gets the
-    /// name in any case: after `mv log log.1`, logtail2 looks for its number there.
+    /// Like [`Self::replace`]. If programs know the source's inode, it takes the target's dentry
+    /// even if the target is not open: after `mv log log.1`, logtail2 expects the old inode number
+    /// at `log.1`.
     pub(super) fn replace_target(&mut self, rename: &Rename, is_proven: bool) {
         let Rename { zxid, keeps_target: keeps_znode, .. } = *rename;
         self.replace(&rename.to, Replacement { zxid, keeps_znode, is_proven });
@@ -109,7 +113,8 @@ impl Replacements<'_> {
         }
     }
 
-    /// Returns the replacement that a newly found value would be, if it would retire an inode.
+    /// Supposes that a rename has brought the newer value `found`. Returns that replacement if it
+    /// would retire an inode.
     pub(crate) fn suspect(&self, znode: &str, found: &Stat) -> Option<Replacement> {
         let replacement = Replacement { zxid: found.mzxid, keeps_znode: true, is_proven: false };
         let is_retired = |inode: &Inode| {

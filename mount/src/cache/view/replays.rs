@@ -8,18 +8,20 @@ use crate::events::announcer::Replayed;
 use crate::events::remote_changes::PendingChange;
 use crate::tree::{Shape, Znode};
 
-/// A step of a task. The paths are those of znodes.
+/// A result that the replayer reports to the view. The paths are those of znodes.
 pub(crate) enum ReplayProgress<'a> {
     /// Programs were notified of a change that has led to this state.
     Replayed(&'a str, &'a PendingChange, Option<&'a Znode>, Replayed),
-    /// Programs were notified of a change that later ones have outdated, with the type it created.
+    /// A change was replayed that later queued changes have outdated. Has the file type, if the
+    /// replay created an entry.
     ReplayedPast(&'a str, &'a PendingChange, Option<Shape>),
-    /// The helper has removed the name of an inode, whose znode may still exist.
+    /// The helper has unlinked the dentry of an inode, whose znode may still exist.
     Removed {
         inode: u64,
         lives_on: bool,
     },
-    /// The helper has renamed a directory whose inodes cannot follow the transaction.
+    /// The helper has renamed a path whose inodes have not moved with the rename, so they count as
+    /// deleted.
     LeftBehind(&'a str, Zxid),
     /// The znodes at and below a path that were created before a transaction are gone.
     Gone(&'a str, Zxid),
@@ -80,7 +82,7 @@ impl KernelView {
         self.inodes.take_displaced(znode)
     }
 
-    /// Returns the ticket for a listing, unless the kernel has forgotten the directory.
+    /// Begins a survey and returns its ID, unless the kernel has forgotten the directory.
     pub(crate) fn begin_survey(&mut self, directory: &str) -> Option<Ticket> {
         self.announcer.announced.begin_survey(directory)
     }

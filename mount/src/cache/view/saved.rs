@@ -1,5 +1,5 @@
 //! The part of the view that a successor takes over: what the kernel and programs know, and the
-//! changes that are still to be reported. Cached answers are dropped, here and in the kernel.
+//! changes that are still to be replayed. Cached replies are dropped, here and in the kernel.
 
 use znodefs::Zxid;
 
@@ -11,8 +11,8 @@ use crate::formats::{Convert, v1, v3, v4};
 use crate::tree::Content;
 
 impl KernelView {
-    /// Returns false while an event waits for the reply that tells whose change it is, or
-    /// whether it has completed a rename.
+    /// Returns false while it is undecided whether a watch event is an echo, or whether it has
+    /// completed a rename.
     pub(crate) fn can_save(&self) -> bool {
         !self.echoes.holds_events() && self.renames.candidate.is_none()
     }
@@ -40,7 +40,7 @@ impl KernelView {
         (v1, self.save_renames(), v4)
     }
 
-    /// Fills a new view, which must have its kernel.
+    /// Fills a new view with the predecessor's state. The kernel must be attached first.
     pub(crate) fn load(&mut self, v1: v1::SavedView, v3: v3::SavedMoves, v4: v4::Format4) {
         self.inodes = InodeTable::load(v1.inodes);
         self.inodes.load_numbers(v4.numbers);
@@ -60,7 +60,8 @@ impl KernelView {
         }
         self.effects.expire(v1.expiring);
         self.load_renames(v3);
-        // The kernel has cached what the predecessor has allowed.
+        // Invalidate with the predecessor's setting, which has determined what the kernel has
+        // cached.
         let is_caching = std::mem::replace(&mut self.replies.is_caching, v1.is_caching);
         self.caches().invalidate_all();
         self.replies.is_caching = is_caching;

@@ -1,9 +1,9 @@
-//! The budget for what the mount keeps beyond what programs use, and the steps of a *sweep*, which
-//! forgets the rest. Only the kernel knows what is open, watched or a working directory. So a sweep
-//! asks it to forget every inode, and takes what survives as in use.
+//! The budget for what the mount caches beyond what programs use, and the steps of a *sweep*, which
+//! evicts the excess. Only the kernel knows what is open, watched or a working directory. So a
+//! sweep asks it to evict every inode, and takes the survivors as in use.
 //!
-//! The cached answers outlive their inodes by one sweep. A file that is read often therefore gets
-//! its inode back without a request.
+//! Cached replies outlive their inodes by one sweep. A file that is read often therefore gets its
+//! inode back without a request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use crate::events::announcer::Announcer;
 use crate::events::described::Described;
 use crate::options::Budget;
 
-/// For how long a name must have been absent before it is dropped. A program may be about to create
-/// it, and dropping the name of a directory detaches the working directories in it.
+/// The minimum age of a negative dentry before it is dropped. A program may be about to `mkdir` the
+/// name, and dropping a directory's dentry detaches the working directories in it.
 const ABSENCE_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -32,8 +32,8 @@ pub(super) struct Sweeps {
     /// Whether a sweep was made early since the last regular one.
     was_hurried: bool,
     cannot_prune: bool,
-    /// The names that the kernel has found absent or removed, by directory and with the time. It
-    /// keeps an entry for each, although it never uses that again, and so cannot prune the directory.
+    /// The kernel's negative dentries, by parent inode and name, with their times. The kernel never
+    /// uses them again, but they keep it from evicting their directory.
     absent: BTreeMap<(u64, String), Duration>,
 }
 
@@ -60,7 +60,8 @@ impl KernelView {
     /// Returns the next inodes to prune; see [`InodeTable::slice`].
     pub(crate) fn prunable(&mut self, cursor: &mut Option<Arc<str>>) -> Vec<u64> {
         let mut inodes = self.inodes.slice(cursor, self.sweeps.budget.slice());
-        // A forgotten directory remains if its last entry has left it by a rename.
+        // Drop the forgotten directories that were kept only for an entry that a rename has since
+        // moved away.
         for number in &inodes {
             self.forget(*number, 0, true);
         }
@@ -107,7 +108,7 @@ impl Sweeper<'_> {
         }
     }
 
-    /// Records that the kernel has learned that a name is absent.
+    /// Records that the kernel has a negative dentry.
     pub(crate) fn kernel_found_absent(&mut self, directory: u64, name: &str) {
         if directory != ROOT && !self.sweeps.cannot_prune {
             self.sweeps.absent.insert((directory, name.into()), self.replies.now);
@@ -115,12 +116,14 @@ impl Sweeper<'_> {
         }
     }
 
-    /// Records that the kernel has got an inode for a name. With a suffix, the inode has another name.
+    /// Records that a dentry is no longer negative. `name` is the one that the kernel used, with
+    /// any suffix.
     pub(crate) fn kernel_found_present(&mut self, directory: u64, name: &str) {
         self.sweeps.absent.remove(&(directory, name.into()));
     }
 
-    /// Returns the next absent names of one directory to drop, from the directory `first` on.
+    /// Returns the next negative dentries to drop, all in one directory whose inode number is at
+    /// least `first`.
     pub(crate) fn take_absent(&mut self, first: u64) -> Option<(u64, Vec<String>)> {
         let Self { sweeps, inodes, replies, .. } = self;
         let is_old = |_: &(u64, String), since: &mut Duration| *since + ABSENCE_MIN <= replies.now;
@@ -142,7 +145,7 @@ impl Sweeper<'_> {
         self.request();
     }
 
-    /// Requests a sweep that may end a problem, unless one was tried since the last regular sweep.
+    /// Requests an early sweep, at most once between two regular ones.
     pub(crate) fn hurry(&mut self) {
         if !std::mem::replace(&mut self.sweeps.was_hurried, true) {
             self.request();
@@ -161,7 +164,7 @@ impl Sweeper<'_> {
         may
     }
 
-    /// Takes the request for a sweep.
+    /// Marks the requested sweep as begun, so that another can be requested.
     pub(crate) fn begin(&mut self) {
         self.sweeps.is_due = false;
     }
@@ -179,8 +182,8 @@ impl Sweeper<'_> {
         held
     }
 
-    /// Forgets the answers that were not used since the last sweep. After a renewal of the filter,
-    /// `followed` has the only directories whose changes are still reported.
+    /// Evicts the cached replies that were not used since the last sweep. After a renewal of the
+    /// filter, `followed` has the only directories whose changes are still reported.
     pub(crate) fn trim(&mut self, followed: Option<&BTreeSet<Arc<str>>>) {
         let Self { replies, inodes, described, .. } = self;
         let is_followed = |directory: &str| followed.is_none_or(|all| all.contains(directory));
@@ -195,7 +198,8 @@ impl Sweeper<'_> {
             replies.absent.pop(&znode);
         }
         if followed.is_some() {
-            // The pending requests may have followed their directories before the renewal.
+            // Do not cache the replies in flight: the renewed filter may no longer follow their
+            // directories.
             replies.journal.interrupt();
             described.interrupt();
         }
@@ -206,14 +210,14 @@ impl Sweeper<'_> {
         self.replies.metadata.free(16 * self.sweeps.budget.slice())
     }
 
-    /// Records that the kernel is about to be asked to forget every inode. Returns those to begin with,
-    /// whose znodes are gone.
+    /// Records that the kernel is about to be asked to evict every inode. Returns the inodes of
+    /// deleted znodes, which go first.
     pub(crate) fn begin_pruning(&mut self) -> Vec<u64> {
         self.sweeps.in_use = self.load();
         self.announcer.announced.expect_pruning();
         let gone = self.inodes.iter().filter(|inode| !inode.is_live());
         let mut numbers: Vec<_> = gone.map(|inode| inode.number).collect();
-        // The order of the table differs between runs. Entries go before their directories.
+        // Sort for determinism, with files before directories.
         numbers
             .sort_by_key(|it| (self.inodes.get(*it).map(|inode| inode.shape.is_directory()), *it));
         numbers

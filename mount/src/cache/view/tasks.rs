@@ -15,19 +15,19 @@ pub(crate) enum Task {
     Replay(ReplayBatch),
     /// Announce in `@status/state` that the session's state has changed.
     Status,
-    /// Ask the server for events about attributes.
+    /// Ask the server for watch events about ACLs and unreadable children.
     RequestAttributeEvents,
-    /// Compare everything that was reported with the servers.
+    /// Compare the announced state with the servers.
     Compare,
     /// List the children of this directory.
     Survey(Arc<str>),
     /// Call [`invalidate_more`](super::invalidation::Caches::invalidate_more) until it is done.
     Invalidate,
-    /// Expire names in this directory.
+    /// Expire the stale dentries in this directory.
     ExpireNames(u64),
     /// Follow the directory into which a transaction has moved a file.
     Locate(String, Zxid),
-    /// Repeat changes for [`aliases`](super::aliases).
+    /// Replay changes for [`aliases`](super::aliases).
     Relay,
     /// Look up this directory and those above it.
     Reveal(String),
@@ -38,9 +38,9 @@ pub(crate) enum Task {
 /// The kinds of tasks that can be started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TaskCapacity {
-    /// Another replay.
+    /// Whether another replay may start.
     pub replays: bool,
-    /// Another listing.
+    /// Whether another survey may start.
     pub surveys: bool,
 }
 
@@ -73,7 +73,8 @@ impl KernelView {
         if self.outdated.needs_task() {
             return Some(Task::Invalidate);
         }
-        // With an old name in its cache, the kernel would send no lookup for the helper.
+        // Compare only after the invalidation: with a stale dentry, the kernel would send no
+        // `LOOKUP` for the helper.
         if !self.outdated.is_pending() && self.announcer.take_comparison() {
             return Some(Task::Compare);
         }
@@ -82,21 +83,21 @@ impl KernelView {
         {
             return Some(Task::Replay(batch));
         }
-        // Missed changes have priority.
+        // Surveys wait until the comparison has found the missed changes.
         if capacity.surveys && self.announced().missed().is_none() {
             return self.announcer.announced.next_unsurveyed().map(Task::Survey);
         }
         None
     }
 
-    /// Returns how many changes the kernel is still to be told of. Those of an outage count as one
-    /// until they are found.
+    /// Returns how many remote changes have not reached the kernel yet. All changes missed in an
+    /// outage count as one until the comparison finds them.
     pub(super) fn backlog(&self) -> usize {
         let missed = usize::from(self.announced().missed().is_some());
         self.changes().len().max(self.effects.expiring.directories()) + missed
     }
 
-    /// Returns the names of a directory to expire now. `None` ends [`Task::ExpireNames`].
+    /// Returns the dentries of a directory to expire now. `None` ends [`Task::ExpireNames`].
     pub(crate) fn take_expiring(&mut self, directory: u64) -> Option<Vec<String>> {
         let names = self.effects.expiring.take(directory);
         if names.is_none() {
@@ -105,14 +106,14 @@ impl KernelView {
         names
     }
 
-    /// Returns whether the kernel may still use an invalid name in a directory.
+    /// Returns whether the kernel may still use a stale dentry in a directory.
     pub(crate) fn is_expiring(&self, directory: u64) -> bool {
         self.effects.expiring.has(directory)
     }
 
-    /// Returns the znodes that programs may have seen although they do not count as reported: their
-    /// events are still to be replayed, or were lost with the connection.
-    /// Call it until the cursor is `None` again.
+    /// Returns the next znodes that programs may have seen although they are not announced: their
+    /// events are still to be replayed, or were lost with the connection. Call this until the
+    /// cursor is `None` again.
     pub(crate) fn unreported(&self, cursor: &mut Option<Arc<str>>) -> Vec<Arc<str>> {
         let slice = self.inodes.slice(cursor, 4 * self.budget().slice());
         let held = slice.into_iter().filter_map(|number| self.inodes.get(number));

@@ -39,7 +39,7 @@ fn report(view: &mut KernelView, event_type: EventType, path: &str, zxid: i64) -
 }
 
 #[test]
-fn an_answer_from_before_a_change_is_not_cached_after_it() {
+fn a_reply_from_before_a_change_is_not_cached_after_it() {
     let (mut view, directory, file) = view();
     let asked = view.replies.moment();
     assert!(view.may_keep_name(asked, directory, "f", file));

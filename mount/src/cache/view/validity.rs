@@ -1,4 +1,4 @@
-//! Decides which names and attributes the kernel may cache.
+//! Decides which dentries and attributes the kernel may cache.
 
 use znodefs::Permissions;
 
@@ -13,7 +13,7 @@ impl KernelView {
         inode.number == ROOT || rights.owner.0 & Permissions::READ.0 != 0
     }
 
-    /// Returns whether the kernel may cache the name by which an inode was looked up.
+    /// Returns whether the kernel may cache the dentry by which an inode was looked up.
     pub(crate) fn may_keep_name(
         &self,
         asked: Moment,
@@ -22,7 +22,8 @@ impl KernelView {
         number: u64,
     ) -> bool {
         self.inodes.get(number).is_some_and(|inode| {
-            // With a suffix, the znode has another name.
+            // A lookup with a suffix may return the inode of another name. That dentry is not
+            // cached.
             inode.parent == parent
                 && name == &*inode.name
                 && !self.changes().is_pending(&inode.path)
@@ -37,8 +38,8 @@ impl KernelView {
             && !self.pending_renames().has_old_name(number)
     }
 
-    /// Returns whether a directory that a program has accessed may be gone. The echo of a local
-    /// removal releases it before its inode loses its name.
+    /// Returns whether a directory that a program has accessed may be gone. After a local rmdir,
+    /// the echo drops the directory from the announced state before its inode is unlinked.
     pub(crate) fn may_be_deleted(&self, directory: &str) -> bool {
         let is_released = self.is_announcing && self.announced().is_complete(directory).is_none();
         is_released || self.announced().is_outdated(directory)

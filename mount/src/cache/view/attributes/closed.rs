@@ -1,8 +1,10 @@
-//! Directories that programs may watch while an ACL closes them to the mount, as a mistyped rule does.
+//! *Closed* directories: programs may watch them, but an ACL, such as a mistyped access rule,
+//! denies the mount reading.
 //!
-//! No event tells what happens in them. When one is opened again, a listing finds the deleted entries.
-//! The others are opened after it, one by one, and the event of each is compared with what programs
-//! know. If an outage hides these events, the comparison goes back to the time of the closing.
+//! No watch event tells what happens in a closed directory. When it becomes readable again, a
+//! listing finds the deleted entries. The remaining entries then become readable one by one, and
+//! the ACL event of each is compared with the announced state. If an outage hides these events, the
+//! comparison starts at the zxid at which access was lost.
 
 use znodefs::{Stat, Zxid, path};
 
@@ -12,15 +14,16 @@ use crate::cache::view::effects::Effects;
 use crate::events::announced::Announced;
 use crate::events::announcer::Announcer;
 
-/// The transactions in which the mount has not heard of a directory's entries.
+/// The range of zxids in which a directory was unreadable, so that its entries caused no watch
+/// events.
 #[derive(Clone, Copy)]
 pub(super) struct Gap {
     after: Zxid,
-    /// `None` while the directory is closed.
+    /// `None` while the directory is still unreadable.
     until: Option<Zxid>,
 }
 
-/// The parts of the view that tell about closed directories.
+/// The parts of the view that track directories which the mount may not read.
 pub(crate) struct ClosedDirectories<'a> {
     attributes: &'a mut AttributeEvents,
     inodes: &'a InodeTable,
@@ -36,8 +39,8 @@ impl KernelView {
 }
 
 impl ClosedDirectories<'_> {
-    /// Records that the changes in a znode after this transaction are hidden, if it is a directory that
-    /// the kernel holds.
+    /// Records that a znode became unreadable after the zxid `after`, if it is a directory that the
+    /// kernel holds.
     pub(super) fn close(&mut self, directory: &str, after: Zxid) {
         let is_closed = self.attributes.gaps.get(directory).is_some_and(|gap| gap.until.is_none());
         if is_closed || self.announced.is_complete(directory).is_none() {
@@ -47,7 +50,8 @@ impl ClosedDirectories<'_> {
         self.forget_listing(directory);
     }
 
-    /// Like [`Self::close`], if the events about the ACLs of its entries were missed.
+    /// Marks a directory and all its announced entries as unreadable, when the watch events for
+    /// their ACLs were missed.
     pub(crate) fn close_with_entries(&mut self, directory: &str, after: Zxid) {
         self.close(directory, after);
         for name in self.announced.names(directory) {
@@ -73,7 +77,8 @@ impl ClosedDirectories<'_> {
         }
     }
 
-    /// Returns the transaction after which a directory was closed, if no comparison has followed.
+    /// Returns the zxid after which a directory became unreadable, unless it has been compared
+    /// since.
     pub(crate) fn closed_after(&self, directory: &str) -> Option<Zxid> {
         self.attributes.gaps.get(directory).map(|gap| gap.after)
     }
@@ -83,7 +88,8 @@ impl ClosedDirectories<'_> {
         self.attributes.gaps.remove(directory);
     }
 
-    /// Returns the arguments of [`Self::close_with_entries`] for a successor.
+    /// Returns the unreadable directories for a take-over, as arguments of
+    /// [`Self::close_with_entries`].
     pub(crate) fn save(&self) -> Vec<(String, Zxid)> {
         let closed = self.attributes.gaps.iter().filter(|(_, gap)| gap.until.is_none());
         closed.map(|(directory, gap)| (directory.to_string(), gap.after)).collect()
@@ -91,7 +97,8 @@ impl ClosedDirectories<'_> {
 }
 
 impl AttributeEvents {
-    /// Returns whether a znode was created in a closed directory, and is still to be reported.
+    /// Returns whether a znode was created while its directory was unreadable, and is neither
+    /// announced nor queued.
     pub(super) fn has_missed_creation(
         &self,
         announcer: &Announcer,

@@ -8,9 +8,10 @@ use super::LATE_REQUEST;
 
 #[derive(Default)]
 pub(in crate::cache::view) struct OldDentries {
-    /// The inode and the parent of each one that is not invalidated yet.
+    /// The inode and the parent of each old dentry that is not invalidated yet.
     pub(super) valid: HashSet<(u64, u64)>,
-    /// The inodes that had one within [`LATE_REQUEST`], and until when. Oldest first.
+    /// The inodes that had an old dentry within the last [`LATE_REQUEST`], and until when. Oldest
+    /// first.
     pub(super) recent: VecDeque<(u64, Duration)>,
 }
 

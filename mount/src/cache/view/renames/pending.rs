@@ -1,4 +1,4 @@
-//! Where renamed inodes are between the event and its replay.
+//! Queries about remotely renamed inodes, between the watch event and the replay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::cache::{Dentry, Inode};
 use crate::events::announcer::Announcer;
 use crate::events::rename_detector::Rename;
 
-/// The parts of the view that tell about renames.
+/// The parts of the view that track remote renames until their replay.
 #[derive(Clone, Copy)]
 pub(crate) struct PendingRenames<'a> {
     pub(super) renames: &'a Renames,
@@ -22,23 +22,26 @@ pub(crate) struct PendingRenames<'a> {
 }
 
 impl<'a> PendingRenames<'a> {
-    /// Returns whether the kernel may reach an inode through a name that a rename has removed.
+    /// Returns whether an inode or one of its ancestors still has a dentry from before a remote
+    /// rename.
     pub(crate) fn has_old_name(self, number: u64) -> bool {
         self.is_within_any(number, self.renames.old_dentries.valid.iter().map(|(moved, _)| *moved))
     }
 
-    /// Returns whether a renamed inode has such a name itself.
+    /// Returns whether an inode itself, not an ancestor, still has a dentry from before a remote
+    /// rename.
     pub(crate) fn has_two_names(self, number: u64) -> bool {
         self.renames.old_dentries.valid.iter().any(|(moved, _)| *moved == number)
     }
 
-    /// Returns the directories that have such names.
+    /// Returns the directories that still contain a dentry from before a remote rename.
     pub(crate) fn with_old_names(self) -> impl Iterator<Item = u64> + use<'a> {
         self.renames.old_dentries.valid.iter().map(|(_, directory)| *directory)
     }
 
-    /// Returns whether a thread may have used such a name just before it expired. The thread is
-    /// known to have resolved its path `after` a time.
+    /// Returns whether a thread may have reached an inode through a dentry from before a remote
+    /// rename, just before that dentry expired. The thread is known to have resolved its path later
+    /// than `after`.
     pub(crate) fn had_old_name(self, number: u64, after: Option<Duration>) -> bool {
         let is_recent = |(_, time): &&(u64, Duration)| {
             self.replies.now < *time + LATE_REQUEST && after < Some(*time)
@@ -53,7 +56,8 @@ impl<'a> PendingRenames<'a> {
         })
     }
 
-    /// Returns whether a rename has overtaken the answer to a lookup in a copy of a directory.
+    /// Returns whether a remote rename has moved the znode `found`, or its directory, while a
+    /// lookup waited for the server. `directory` is a clone from before the request.
     pub(crate) fn has_moved_away(self, directory: &Inode, dentry: Dentry, found: &Stat) -> bool {
         let is_elsewhere = |now: &Inode| now.was_renamed() && now.czxid() != directory.czxid();
         self.inodes.get(directory.number).is_some_and(is_elsewhere)
@@ -63,7 +67,8 @@ impl<'a> PendingRenames<'a> {
                 .is_some_and(|it| it.generation == found.czxid.0 as u64)
     }
 
-    /// Returns the directories that had a path before the renames that are still to be replayed.
+    /// Returns the directory inodes that were at `path` before the renames that are still to be
+    /// replayed.
     pub(crate) fn former_directories(self, path: &str) -> Vec<&'a Inode> {
         let pending = self.renames.pending.values().filter(|it| it.moves_directories);
         let mut now = path.to_string();
@@ -92,14 +97,16 @@ impl<'a> PendingRenames<'a> {
                 || self.renames.is_source(inode.number))
     }
 
-    /// Returns the inode that has followed a rename, unless a local change has overtaken that.
+    /// Returns the inode that has moved with a remote rename, unless a local call has since removed
+    /// or renamed it.
     pub(crate) fn source_of(self, rename: &Rename) -> Option<&'a Inode> {
         let inode = self.inodes.get(self.renames.pending.get(&rename.zxid)?.source?)?;
         let is_last_move = self.announcer.changes.is_renamed(&inode.path);
         (!inode.lifecycle.is_unlinked() && is_last_move).then_some(inode)
     }
 
-    /// Returns whether a replayed rename has left an inode that programs may watch without a name.
+    /// Returns whether an inode that programs may watch has no dentry although its rename was
+    /// replayed.
     pub(crate) fn is_nameless(self, inode: &Inode) -> bool {
         inode.was_renamed()
             && inode.is_accessed
@@ -107,21 +114,23 @@ impl<'a> PendingRenames<'a> {
             && !self.is_moving(inode)
     }
 
-    /// Returns whether the kernel may report writes to a file under a name that it has lost, and no
-    /// replay of its rename is to come.
+    /// Returns whether inotify may report writes to a renamed file under its old name, and no
+    /// queued replay will correct that.
     pub(crate) fn is_misreported(self, inode: &Inode) -> bool {
         self.inodes.get(inode.number).is_some_and(|now| now.unreplayed_renames > 0)
             && !self.is_moving(inode)
     }
 
-    /// Returns the paths of the nameless directories at and below a path.
+    /// Returns the paths of the renamed directories at and below `path` that the replay has left
+    /// without a dentry.
     pub(crate) fn nameless_directories(self, path: &str) -> Vec<Arc<str>> {
         let held = self.inodes.within(path).into_iter().filter_map(|it| self.inodes.get(it));
         let nameless = held.filter(|it| it.shape.is_directory() && self.is_nameless(it));
         nameless.map(|inode| inode.path.clone()).collect()
     }
 
-    /// Returns whether events prove that an inode's znode is one that a rename has deleted.
+    /// Returns whether watch events prove that a rename has moved this inode's znode, and not
+    /// another znode at the same path.
     pub(super) fn is_moved_by(self, inode: &Inode, rename: &Rename) -> bool {
         let known = inode.existed_at();
         let is_earlier = |zxid: Option<Zxid>| zxid.is_none_or(|it| known < it && it < rename.zxid);

@@ -1,5 +1,6 @@
-//! Whether a transaction that looks like a rename is one. Without a *verdict*, a file that has
-//! followed the transaction may be written only after its value has proved the rename.
+//! Whether a transaction that looks like a rename is one. The server or a marker may say so: a
+//! *verdict*. Otherwise the mount has only inferred the rename. Before an open file then writes to
+//! the new znode, that znode's data must match the old file's.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +9,16 @@ use znodefs::Zxid;
 use super::KernelView;
 use crate::options::limit::Limit;
 
-/// How many verdicts are kept for events that wait for the reply to a local change.
+/// For how many transactions the mount remembers whether they are renames. Their watch events may
+/// be held back until a local change has its reply.
 const VERDICTS_MAX: Limit = Limit::new(1024, 2);
 
-/// The first transaction without a verdict that a file has followed.
+/// The first rename that a file has moved with although neither the server nor a marker confirmed
+/// it.
 #[derive(Clone, Copy)]
 pub(in crate::cache::view) struct UnconfirmedRename {
-    /// A value from this transaction on may be that of another file, and proves nothing.
+    /// The zxid of the rename. Only older values are certainly the moved file's, and can confirm
+    /// the rename.
     pub since: Zxid,
     pub was_empty: bool,
 }
@@ -23,12 +27,12 @@ pub(in crate::cache::view) struct UnconfirmedRename {
 pub(crate) struct Proofs {
     /// Whether each of the last transactions is a rename, if the server or a marker has said so.
     pub(super) verdicts: BTreeMap<Zxid, bool>,
-    /// By inode, the files that have moved with a transaction that has no verdict.
+    /// By inode, the files that have moved with a rename that was only inferred.
     pub(in crate::cache::view) unproven: BTreeMap<u64, UnconfirmedRename>,
 }
 
 impl Proofs {
-    /// Records whether a transaction moves the values of the znodes that it deletes.
+    /// Records whether a transaction is a rename, according to the server or a marker.
     pub(crate) fn keep_verdict(&mut self, zxid: Zxid, is_rename: bool) {
         self.verdicts.insert(zxid, is_rename);
         if self.verdicts.len() > VERDICTS_MAX.get() {
@@ -44,15 +48,17 @@ impl Proofs {
         self.unproven.keys().copied().collect()
     }
 
-    /// Records that a file has no descriptors from before its rename.
+    /// Records that a file's rename needs no confirmation, since no file handle from before it
+    /// remains.
     pub(crate) fn needs_no_proof(&mut self, number: u64) {
         self.unproven.remove(&number);
     }
 }
 
 impl KernelView {
-    /// Returns whether a file that has followed a rename may be written. Without a verdict, the value
-    /// that was `found` must continue the `last` one that is known here.
+    /// Returns whether a file that has moved with a rename may be written. If the rename was only
+    /// inferred, the value `found` in the new znode must equal or extend a known value of the old
+    /// file, such as `last`.
     pub(crate) fn confirm_rename(
         &mut self,
         number: u64,

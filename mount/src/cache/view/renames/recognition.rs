@@ -48,7 +48,8 @@ impl KernelView {
                 if !(is_held || self.concerns(&rename.from) || self.concerns(&rename.to)) {
                     return false;
                 }
-                // Only a replayed rename takes working directories along.
+                // Working directories move only with a replayed rename(2), so queue it even if the
+                // queue is long.
                 let is_needed = self.inodes.at_path(&rename.from).any(Inode::is_accessed_directory);
                 let queue = &mut self.announcer.changes;
                 let is_queued =
@@ -59,12 +60,13 @@ impl KernelView {
         }
     }
 
-    /// Returns whether a transaction only has the operations of a rename.
+    /// Returns whether a transaction that creates and deletes like a rename is known not to be one.
     fn is_disproved(&self, rename: &Rename) -> bool {
         if let Some(is_rename) = self.renames.proofs.verdicts.get(&rename.zxid) {
             return !is_rename;
         }
-        // A watch of the whole tree without a filter would have reported the marker of a mount.
+        // An unfiltered watch of the whole tree would have seen the marker that a mount sets with
+        // each rename.
         if self.options.is_whole_tree && !self.described.is_filtered() {
             return true;
         }

@@ -18,7 +18,8 @@ impl KernelView {
         }
     }
 
-    /// Completes a view that has its inodes, its queue and the names to expire.
+    /// Restores the pending renames in a take-over. The inodes, the replay queue and the dentries
+    /// to expire must be loaded first.
     pub(in crate::cache) fn load_renames(&mut self, saved: SavedMoves) {
         self.inodes.load_deletions(saved.deletions);
         let unexpired =
@@ -27,7 +28,7 @@ impl KernelView {
         self.effects.unfollowed = saved.unfollowed;
         self.renames.old_dentries.recent = Convert::from_saved(saved.departures);
         self.renames.proofs.verdicts = Convert::from_saved(saved.verdicts);
-        // A rename leaves its zxid in the stat, and a file has no children that would change it.
+        // A moved inode has the rename's zxid as its pzxid, which never changes for a file.
         let unconfirmed = |(file, was_empty)| {
             Some((
                 file,
@@ -39,7 +40,8 @@ impl KernelView {
         self.resume_queued_renames();
     }
 
-    /// Continues the renames that the predecessor has queued, whether or not it has followed them.
+    /// Continues the renames that the predecessor has queued, whether or not it has moved their
+    /// inodes.
     fn resume_queued_renames(&mut self) {
         for rename in self.changes().renames().cloned().collect::<Vec<_>>() {
             let is_source =
