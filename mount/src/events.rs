@@ -1,7 +1,7 @@
 //! What becomes of a watch event before it is replayed. [`echo`] removes the mount's own changes,
-//! [`rename_detector`] groups those of a rename, and [`remote_changes`] queues the rest.
-//! [`announced`] is the state reported to programs, and [`announcer`] connects it with the queue.
-//! These are state machines that know nothing of inodes.
+//! [`rename_detector`] groups the events of a rename, and [`remote_changes`] queues them all.
+//! [`announced`] is the state known to inotify watchers, and [`announcer`] connects it with the
+//! queue. These are state machines that know nothing of inodes.
 
 pub(crate) mod announced;
 pub(crate) mod announcer;

@@ -1,8 +1,8 @@
-//! The state known to programs: for every directory that they have accessed, its znodes with the
-//! transactions that created and last set them. A later comparison with the servers finds changes
-//! that were not reported, and a deleted znode is reported with its former type. A state machine
-//! without I/O. It has no limit of its own: any of its directories may have a watcher, and an unused
-//! one leaves it when the kernel forgets it.
+//! The state known to inotify watchers: for every directory that programs have accessed, its
+//! entries with czxid, mzxid and file type. A comparison with the servers finds the changes that
+//! were missed, and a deletion is replayed with the former type. A state machine without I/O. It
+//! has no size limit, since any directory may have a watcher; a directory is dropped when the
+//! kernel evicts it.
 
 mod survey;
 
@@ -18,10 +18,10 @@ use crate::tree::Shape;
 use survey::Survey;
 pub(crate) use survey::Ticket;
 
-/// The maximum number of names in a directory whose types are remembered without a lookup.
+/// The largest directory, in entries, for which a survey also fetches the file types.
 pub(crate) const KINDS_MAX: Limit = Limit::new(1 << 12, 2);
 
-/// The reported type of a znode.
+/// The file type of a znode, as inotify watchers know it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum AnnouncedKind {
     #[default]
@@ -45,12 +45,12 @@ impl AnnouncedKind {
 /// A znode as programs know it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Child {
-    /// The transaction that created it, or 0.
+    /// The transaction that created the znode, or 0 if unknown.
     pub czxid: Zxid,
-    /// The transaction that last set its data, or 0.
+    /// The transaction that last set the znode's data, or 0 if unknown.
     pub mzxid: Zxid,
     pub kind: AnnouncedKind,
-    /// Whether that data is known to have bytes.
+    /// Whether the znode's data is known not to be empty.
     pub has_data: bool,
 }
 
@@ -65,8 +65,8 @@ impl Child {
         Child { czxid, mzxid: czxid, kind, has_data: false }
     }
 
-    /// Returns whether the znode was replaced. Unknown transactions count as reported up to
-    /// `reported_up_to`.
+    /// Returns whether `now` is another znode than the announced one. If the announced czxid is
+    /// unknown, any znode created after `reported_up_to` is.
     pub(crate) fn was_replaced(&self, now: &Stat, reported_up_to: Zxid) -> bool {
         match self.czxid {
             Zxid::ZERO => now.czxid > reported_up_to,
@@ -74,7 +74,8 @@ impl Child {
         }
     }
 
-    /// Returns whether the data was set since.
+    /// Returns whether `now` has another mzxid than the announced one or, if that is unknown, one
+    /// after `reported_up_to`.
     pub(crate) fn was_set(&self, now: &Stat, reported_up_to: Zxid) -> bool {
         match self.mzxid {
             Zxid::ZERO => now.mzxid > reported_up_to,
@@ -88,9 +89,11 @@ struct AnnouncedDirectory {
     children: BTreeMap<Box<str>, Child>,
     /// Whether all children are known.
     is_complete: bool,
-    /// Whether the directory was deleted since. Another one at its path has other children.
+    /// Whether a deletion of the directory waits for its replay. `children` does not apply to a
+    /// later znode at the same path.
     is_outdated: bool,
-    /// Whether the last entry that was created in one step was a file.
+    /// Whether the last entry that was created complete, without a later `setData`, was a file.
+    /// Used to guess the type of short-lived znodes.
     gets_files: bool,
     first_listing: FirstListing,
     survey: Survey,
@@ -108,7 +111,7 @@ pub(crate) enum FirstListing {
 /// How long a program may take to list a directory and those below it before it watches it.
 const LISTING_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// How long it may take from closing the directory to watching it.
+/// How long a program may take from closing a directory to adding its inotify watch.
 const WATCHING_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The state reported to local programs.
@@ -116,7 +119,7 @@ const WATCHING_TIME_MAX: Duration = Duration::from_millis(100);
 pub(crate) struct Announced {
     directories: BTreeMap<Arc<str>, AnnouncedDirectory>,
     names: usize,
-    /// Directories to be listed.
+    /// The directories that wait for a survey.
     unsurveyed: VecDeque<Arc<str>>,
     /// The number of surveys that were begun.
     surveys: u64,
@@ -124,11 +127,11 @@ pub(crate) struct Announced {
     reported_up_to: Option<Zxid>,
     /// The number of times that changes were missed.
     misses: u64,
-    /// Whether the session has ended since, as it does when the tree is restored from a backup.
+    /// Whether the session has expired since events were lost, as it does when the tree is restored
+    /// from a backup.
     may_be_restored: bool,
-    /// Znodes with differences found by a comparison that are still to be reported, even if a
-    /// program or a listing sees them first. Each with the transaction up to which everything was
-    /// reported.
+    /// The znodes whose differences a comparison has queued, each with the zxid up to which it is
+    /// announced. A lookup or listing before the replay must not mark them as announced.
     due: HashMap<Box<str>, Zxid>,
     /// Znodes that programs have seen although only a comparison will report their creation. If
     /// another outage hides their deletion, this may be the only record of them. Each comparison
@@ -136,10 +139,10 @@ pub(crate) struct Announced {
     seen: HashSet<Arc<str>>,
 }
 
-/// Missed changes as of some time.
+/// A gap in the watch events, as it was when a comparison began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Missed {
-    /// Everything up to this transaction was reported.
+    /// All changes up to this zxid have been announced or queued.
     pub reported_up_to: Zxid,
     misses: u64,
 }
@@ -171,8 +174,8 @@ impl Announced {
         true
     }
 
-    /// Records that a program has accessed a directory for the first time. If it replaces another
-    /// one, its entries were not reported so far.
+    /// Queues a survey for a directory that a program has accessed for the first time, even if an
+    /// earlier directory at the same path was surveyed.
     pub(crate) fn hold_anew(&mut self, directory: &Arc<str>) {
         let known = self.directories.entry(directory.clone()).or_default();
         known.is_complete = false;
@@ -197,8 +200,8 @@ impl Announced {
         self.release(directory);
     }
 
-    /// Records that a program has seen a znode. If all children of its directory are known, a new
-    /// znode is still to be reported.
+    /// Records that a lookup or listing has shown a znode to a program. In a surveyed directory, a
+    /// new znode becomes announced only through its replay.
     pub(crate) fn observe(&mut self, znode: &str, mut child: Child) {
         // The comparison must still find a value that was set during an outage.
         if self.missed_of(znode).is_some_and(|reported| child.mzxid > reported) {
@@ -246,7 +249,7 @@ impl Announced {
         self.due.get(znode).copied().or(self.reported_up_to)
     }
 
-    /// Records that a znode was reported in this state.
+    /// Records a znode as announced in this state.
     pub(crate) fn told(&mut self, znode: &str, child: Child) {
         let Some((directory, name)) = self.place(znode) else { return };
         if let Some(known) = directory.children.get_mut(name) {
@@ -258,7 +261,7 @@ impl Announced {
         }
     }
 
-    /// Records that a change of a znode's data was reported.
+    /// Records a change of a znode's data as announced.
     pub(super) fn told_set(&mut self, znode: &str, mzxid: Zxid) {
         let Some((directory, name)) = self.place(znode) else { return };
         if let Some(child) = directory.children.get_mut(name) {
@@ -268,7 +271,8 @@ impl Announced {
         }
     }
 
-    /// Records that the deletion of a znode was reported, but not yet its successor.
+    /// Records a znode's deletion as announced, but keeps the record of its entries for a later
+    /// znode at the same path.
     pub(super) fn told_replaced(&mut self, znode: &str) {
         self.seen.remove(znode);
         let Some((directory, name)) = self.place(znode) else { return };
@@ -278,13 +282,14 @@ impl Announced {
         }
     }
 
-    /// Records that the deletion of a znode was reported.
+    /// Records a znode's deletion as announced, and drops the record of its entries.
     pub(super) fn told_deleted(&mut self, znode: &str) {
         self.told_replaced(znode);
         self.release(znode);
     }
 
-    /// Records that a znode has a child. One that was reported as a file needs an event first.
+    /// Marks a znode of unknown type as a directory, since it has a child. A znode announced as a
+    /// file changes its type only through a replay.
     pub(super) fn has_child(&mut self, znode: &str) {
         if let Some((directory, name)) = self.place(znode)
             && let Some(child) = directory.children.get_mut(name)
@@ -294,7 +299,8 @@ impl Announced {
         }
     }
 
-    /// Records the type of a znode that was created in one step.
+    /// Remembers the type of a znode that was created complete, as the guess for short-lived znodes
+    /// in its directory.
     pub(super) fn told_created(&mut self, znode: &str, shape: Shape) {
         if let Some((directory, _)) = self.place(znode) {
             directory.gets_files = shape == Shape::File;
@@ -332,13 +338,13 @@ impl Announced {
         Some((directory, path::name(znode)))
     }
 
-    /// Returns the reported state of a znode.
+    /// Returns the announced state of a znode.
     pub(crate) fn child(&self, znode: &str) -> Option<Child> {
         let directory = self.directories.get(path::parent(znode)?)?;
         directory.children.get(path::name(znode)).copied()
     }
 
-    /// Records that an event has reported a deletion of which programs were not notified yet.
+    /// Records that a directory was deleted, before the deletion is replayed.
     pub(crate) fn outdate(&mut self, znode: &str) {
         if let Some(directory) = self.directories.get_mut(znode) {
             directory.is_outdated = true;
@@ -356,7 +362,7 @@ impl Announced {
         self.directories.keys().cloned().collect()
     }
 
-    /// Returns the reported names in a directory.
+    /// Returns the announced names in a directory.
     pub(crate) fn names(&self, directory: &str) -> Vec<String> {
         let names = self.directories.get(directory).into_iter().flat_map(|it| it.children.keys());
         names.map(|name| name.to_string()).collect()
@@ -367,7 +373,7 @@ impl Announced {
         Some(self.directories.get(directory)?.is_complete)
     }
 
-    /// Records that changes after this transaction are not reported.
+    /// Records that the watch events after this zxid may be lost.
     pub(crate) fn miss(&mut self, reported_up_to: Zxid) {
         self.reported_up_to =
             Some(self.reported_up_to.map_or(reported_up_to, |known| known.min(reported_up_to)));
@@ -379,12 +385,12 @@ impl Announced {
         self.may_be_restored = true;
     }
 
-    /// Returns whether znodes may have come back with their old transactions.
+    /// Returns whether a restore from a backup may have brought znodes back with their old zxids.
     pub(crate) fn may_be_restored(&self) -> bool {
         self.may_be_restored
     }
 
-    /// Returns whether a znode is missing among the complete names of its directory.
+    /// Returns whether a znode is not announced although its directory is fully surveyed.
     pub(crate) fn lacks(&self, znode: &str) -> bool {
         let directory = path::parent(znode).and_then(|parent| self.directories.get(parent));
         directory.is_some_and(|known| {
@@ -400,8 +406,8 @@ impl Announced {
         Some(Missed { reported_up_to, misses: self.misses })
     }
 
-    /// Records that all changes missed up to a time were found. Returns false if more were missed
-    /// meanwhile and the search must be repeated.
+    /// Records that a comparison has covered the gap `missed`. Returns false if more events were
+    /// lost meanwhile, so that another comparison is needed.
     pub(crate) fn caught_up(&mut self, missed: Missed) -> bool {
         if self.misses != missed.misses {
             return false;
@@ -574,7 +580,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listing_from_before_an_outage_is_repeated() {
+    fn a_listing_from_before_an_outage_is_retried() {
         let mut announced = holding("/d");
         announced.next_unsurveyed();
         let ticket = announced.begin_survey("/d").unwrap();

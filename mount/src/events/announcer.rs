@@ -1,5 +1,5 @@
 //! Keeps the [`Announced`] state and the [`RemoteChanges`] in step: each change moves from the
-//! queue to the state when it is replayed, and one that does not fit makes a comparison due.
+//! queue to the state when it is replayed. If the queue overflows, a comparison is scheduled.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,23 +18,23 @@ pub(crate) struct Announcer {
     pub announced: Announced,
     pub changes: RemoteChanges,
     is_comparison_due: bool,
-    /// The last transaction of which all events have arrived. A mount that only listens gets no
-    /// replies, and would otherwise compare everything that it has heard since the last one.
+    /// The last zxid of which all watch events have arrived. An idle mount gets no replies, so
+    /// without this its comparison would start at the zxid of a very old reply.
     heard: Zxid,
-    /// The last transaction with which this mount has set a znode that had changes to replay. Those
-    /// record older values, and no comparison may report this one again.
+    /// The zxid of the last local write to each znode that has queued changes. Their replays record
+    /// an older mzxid, and a comparison would then announce the local write again.
     set_here: HashMap<Arc<str>, Zxid>,
 }
 
 /// What the replay of a change has shown to programs.
 #[derive(Clone, Copy)]
 pub(crate) struct Replayed {
-    /// The type with which it has created the znode's name.
+    /// The file type, if the replay has created the directory entry.
     pub appeared: Option<Shape>,
     pub has_value: bool,
-    /// The type of the inode that the kernel now holds under that name.
+    /// The type of the inode that the kernel now holds under the znode's name.
     pub held: Option<Shape>,
-    /// The state that it has shown includes this transaction.
+    /// The replayed state is at least as new as this zxid.
     pub as_of: Zxid,
 }
 
@@ -77,8 +77,8 @@ impl Announcer {
         std::mem::take(&mut self.is_comparison_due)
     }
 
-    /// Records a local change, which the kernel has reported itself. `held` is the type of the inode
-    /// under the znode's name.
+    /// Records a local change, for which the kernel has sent the inotify event itself. `held` is
+    /// the type of the inode under the znode's name.
     pub(crate) fn changed_here(&mut self, change: &ZnodeChange, held: Option<Shape>) {
         let znode = &change.path;
         let zxid = change.zxid.unwrap_or(Zxid::ZERO);
@@ -102,7 +102,7 @@ impl Announcer {
         }
     }
 
-    /// Records that a znode which was created here must be reported under its actual name.
+    /// Queues `IN_CREATE` for the real name of a znode that was created locally with a suffix.
     pub(crate) fn created_with_suffix(
         &mut self,
         znode: &str,
@@ -116,7 +116,7 @@ impl Announcer {
         }
     }
 
-    /// Records that a value which was set here must be reported again.
+    /// Queues another inotify event for a local write.
     pub(crate) fn set_unnoticed(&mut self, znode: &str, zxid: Zxid, omits_close: bool) {
         if !self.changes.queue_own_value(znode, zxid, omits_close) {
             self.set_here.remove(znode);
@@ -125,14 +125,16 @@ impl Announcer {
         }
     }
 
-    /// Records the target of a local rename that has begun after the transaction `begun`. It may
-    /// have set the data of a znode whose creation was still to be reported.
+    /// Records a local rename onto `znode` that began after the zxid `begun`. The rename may have
+    /// set the data of a znode whose remote creation is still queued.
     pub(crate) fn name_taken(&mut self, znode: &str, begun: Zxid) {
         let known = self.announced.child(znode);
         let last_set = known.map(|known| known.mzxid).max(self.set_here.get(znode).copied());
-        // The events of later changes can arrive before the call ends.
+        // Remote changes after the rename may be queued before rename(2) returns, and must still be
+        // replayed.
         self.changes.overtake(znode, LocalChange::Replaced, last_set.filter(|it| *it > begun));
-        // The changes that it has overtaken may have replaced the znode.
+        // The queued changes that the rename supersedes may have recreated the znode, so its czxid
+        // is unknown.
         if known.is_none() || self.changes.is_overtaken(znode) {
             self.announced.told(znode, Child { czxid: Zxid::ZERO, ..known.unwrap_or_default() });
         }
@@ -166,7 +168,7 @@ impl Announcer {
             && (remote.zxid.is_some_and(|zxid| created > zxid)
                 || remote.last == Some(ZnodeChangeKind::Deleted))
             && same.is_none();
-        // One that was announced before a comparison may have given way to a restored one.
+        // After a restore from a backup, the current znode may be older than the announced one.
         let newest = created.max(remote.compared.unwrap_or(created));
         match now {
             // A znode that this mount created after the deletion exists, even if the reply lacks it.
@@ -195,7 +197,8 @@ impl Announcer {
         }
     }
 
-    /// Like [`Announcer::replayed`], if later changes have led to the present state.
+    /// Like [`Announcer::replayed`], for a change whose znode later queued changes have deleted or
+    /// recreated.
     pub(crate) fn past_replayed(
         &mut self,
         znode: &str,

@@ -16,11 +16,11 @@ use crate::options::limit::Limit;
 const ZNODES_MAX: Limit = Limit::new(64, 1);
 
 pub(crate) struct Described {
-    /// The rest of the next event.
+    /// The details that the filtered watch adds to the next event.
     next: Option<EventDetail>,
-    /// Each with the transaction of its event.
+    /// By path, the state that the last watch event has carried, and that event's zxid.
     znodes: LruCache<Box<str>, (Description, Option<Zxid>)>,
-    /// Whether all events of the latest change have arrived.
+    /// Whether all watch events of the latest transaction have arrived.
     is_whole: bool,
     is_rename: Option<bool>,
     is_filtered: bool,
@@ -37,7 +37,7 @@ impl Described {
         }
     }
 
-    /// Records the rest of the event that is reported next.
+    /// Stores the details that the filtered watch adds to the next event.
     pub(crate) fn expect(&mut self, detail: &EventDetail) {
         self.next = Some(detail.clone());
     }
@@ -76,7 +76,7 @@ impl Described {
         self.is_whole
     }
 
-    /// Returns whether the latest event has ended a rename, if the server has told.
+    /// Returns whether the latest watch event has ended a rename; `None` if the server did not say.
     pub(crate) fn is_rename(&self) -> Option<bool> {
         self.is_rename
     }

@@ -19,7 +19,7 @@ use crate::formats::{convert, v1};
 pub(crate) enum ZnodeChangeKind {
     Created,
     Deleted,
-    /// Its data was set.
+    /// The znode's data was set.
     Changed,
 }
 
@@ -47,19 +47,19 @@ pub(crate) struct ZnodeChange {
 }
 
 impl ZnodeChange {
-    /// Returns whether the change creates or deletes a name.
+    /// Returns whether the change creates or deletes a znode.
     pub(crate) fn is_of_names(&self) -> bool {
         self.kind != ZnodeChangeKind::Changed
     }
 }
 
-/// A change with a decision.
+/// A change that was classified as local or remote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Decided {
     pub change: ZnodeChange,
-    /// Whether it was made through this mount.
+    /// Whether the change was made through this mount.
     pub is_own: bool,
-    /// Whether that was unknown when the event arrived.
+    /// Whether the watch event matched a pending local write when it arrived, and so was held back.
     pub was_uncertain: bool,
 }
 
@@ -89,14 +89,14 @@ impl ExpectedChange {
     }
 }
 
-/// A write without a reply.
+/// A local write that waits for its reply.
 #[derive(Debug)]
 struct Write {
     request_id: u64,
     effects: Vec<ExpectedChange>,
 }
 
-/// An event that is undecided, or follows one.
+/// A watch event that may be an echo, or is queued behind one that may be.
 #[derive(Debug)]
 struct HeldEvent {
     change: ZnodeChange,
@@ -130,7 +130,8 @@ impl EchoFilter {
         }
     }
 
-    /// Processes an event, and adds all decided changes to `decided`.
+    /// Processes a watch event, and appends to `decided` the changes now known to be local or
+    /// remote.
     pub(crate) fn event(&mut self, change: ZnodeChange, decided: &mut Vec<Decided>) {
         if let Some(zxid) = change.zxid {
             self.pass(zxid, decided);
@@ -171,8 +172,8 @@ impl EchoFilter {
         self.decide(decided);
     }
 
-    /// Processes a message that shows a transaction. Earlier changes are remote: the replies to our
-    /// writes would have come before it.
+    /// Classifies the undecided events older than `zxid` as remote. Had a local write caused one,
+    /// its reply would have arrived before any message with this zxid.
     fn pass(&mut self, zxid: Zxid, decided: &mut Vec<Decided>) {
         let is_earlier = |held: &&mut HeldEvent| {
             held.decision.is_none() && held.change.zxid.is_some_and(|event| event < zxid)
@@ -193,12 +194,12 @@ impl EchoFilter {
         effects.any(|effect| effect.causes(change))
     }
 
-    /// Returns whether any event waits for a decision.
+    /// Returns whether any watch event is held back until a local write has its reply.
     pub(crate) fn holds_events(&self) -> bool {
         !self.held.is_empty()
     }
 
-    /// Returns whether an event about a znode waits for a decision.
+    /// Returns whether a watch event about a znode is held back until a local write has its reply.
     pub(crate) fn is_undecided(&self, znode: &str) -> bool {
         self.held.iter().any(|held| held.change.path == znode)
     }

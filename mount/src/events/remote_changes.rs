@@ -15,8 +15,8 @@ use crate::tree::Shape;
 /// The maximum number of changes to remember. Beyond that, everything is compared with the servers.
 pub(crate) const ZNODES_MAX: usize = 1 << 16;
 
-/// The number of queued changes from which creations and deletions of one name are merged too, and
-/// renames count as their operations, so that a mount that lags catches up.
+/// From this queue length on, creations and deletions of one path are merged too, and a rename is
+/// replayed as a deletion and a creation, so that a lagging mount catches up.
 const EXACT_MAX: usize = 1 << 11;
 
 /// The limits of the queue: [`ZNODES_MAX`] and [`EXACT_MAX`], except in simulations.
@@ -39,33 +39,34 @@ pub(crate) struct PendingChange {
     pub was_there: bool,
     /// The last creation or deletion.
     pub last: Option<ZnodeChangeKind>,
-    /// Whether the data was set after it.
+    /// Whether the data was set, after the last creation or deletion if there was one.
     pub is_changed: bool,
     /// The last zxid, if the server sends it.
     pub zxid: Option<Zxid>,
-    /// The type of a znode that this mount has created, if its name must be reported because the
-    /// program has requested another one.
+    /// The type of a znode that was created locally with a suffix, and still needs `IN_CREATE` for
+    /// its real name.
     pub suffixed: Option<Shape>,
-    /// If a comparison found the change, the transaction up to which everything was reported. The
-    /// difference to the reported state matters then.
+    /// If a comparison has found the change, the zxid after which events were lost. The replay then
+    /// goes by the difference from the announced state.
     pub compared: Option<Zxid>,
-    /// Everything up to this transaction was reported or recorded elsewhere.
+    /// The changes up to this zxid were announced or are queued separately.
     pub after: Zxid,
-    /// The number of previous attempts.
+    /// The number of failed attempts to replay the change.
     pub attempts: u32,
-    /// Whether it is only a local commit, for which the kernel reports the close itself.
+    /// Whether the change is only a local commit, for which the kernel sends `IN_CLOSE_WRITE`
+    /// itself.
     pub omits_close: bool,
 }
 
 impl PendingChange {
-    /// Returns whether it may be a local change under another name, which counts as announced but
-    /// still needs its event.
+    /// Returns whether this may be a local change made under another name, such as `f@eph`. It
+    /// counts as announced, but `f` still needs its inotify event.
     pub(crate) fn is_local(&self) -> bool {
         self.suffixed.is_some() || self.is_changed && self.last.is_none()
     }
 
-    /// Returns whether merging it into an older change could lose an event. A comparison finds no
-    /// difference if a survey has seen a znode before its creation was replayed.
+    /// Returns whether merging a comparison's finding into a queued creation could lose
+    /// `IN_CREATE`. The replay would see no difference if a survey has recorded the znode first.
     fn would_hide(&self, older: &PendingChange) -> bool {
         self.compared.is_some() && older.last == Some(ZnodeChangeKind::Created)
     }
@@ -85,7 +86,8 @@ impl PendingChange {
         self.zxid = self.zxid.max(newer.zxid);
         self.suffixed = newer.suffixed.or(self.suffixed);
         self.after = self.after.min(newer.after);
-        // A comparison starts from the last event, which need not have been replayed.
+        // A comparison starts at the last event received. Go back to include the merged events,
+        // which are not replayed yet.
         self.compared = self.compared.or(newer.compared).map(|it| it.min(self.after));
         self.attempts = self.attempts.max(newer.attempts);
     }
@@ -98,20 +100,20 @@ pub(crate) struct ReplayBatch {
     pub directory: Arc<str>,
     /// The paths of znodes with their changes.
     pub changes: Vec<(Arc<str>, PendingChange)>,
-    /// The number of each change.
+    /// The sequence number of each change in the queue.
     pub numbers: Vec<u64>,
 }
 
-/// What the queue knows about a znode beyond one of its changes.
+/// A summary of a znode's changes that are queued after the one being replayed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LaterChanges {
-    /// Whether its data is set later, before any deletion.
+    /// Whether the znode's data is set later, before any deletion.
     pub is_set: bool,
     pub is_deleted: bool,
-    /// The target, if that deletion is a rename.
+    /// The target, if the znode's next deletion is part of a rename.
     pub renamed_to: Option<Arc<str>>,
     pub is_recreated: bool,
-    /// Whether a znode that was created here with a suffix is reported later.
+    /// Whether a local creation with a suffix is queued later.
     pub is_suffixed: bool,
     /// The mzxid of the value that the replay of an earlier change has already reported.
     pub replayed: Option<Zxid>,
@@ -121,17 +123,17 @@ pub(crate) struct LaterChanges {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Replay {
     Alone,
-    /// It is the last change of a rename, and stands for all of them.
+    /// The last change of a rename, at which the whole rename is replayed.
     Rename(Rename),
     PartOfRename,
 }
 
-/// What a program here has done with a name. The kernel reports that at once, so it overtakes the
-/// queued changes of the name.
+/// What a local program has done with a path. The kernel sends that inotify event at once, so it
+/// *overtakes* the queued remote changes of the path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum LocalChange {
     Created,
-    /// A rename has given the name to a file.
+    /// A file was renamed onto the path.
     #[default]
     Replaced,
     Removed,
@@ -140,7 +142,7 @@ pub(crate) enum LocalChange {
 #[derive(Clone, Debug, Default)]
 struct ChangeQueue {
     numbers: VecDeque<u64>,
-    /// The last number of the batch that is being replayed.
+    /// The sequence number of the last change in the batch that is being replayed.
     taken: Option<u64>,
 }
 
@@ -149,7 +151,8 @@ struct ChangeQueue {
 struct History {
     numbers: VecDeque<u64>,
     replayed: Option<Zxid>,
-    /// The changes below this number precede a local change of the name, of which this is the last.
+    /// The changes with lower sequence numbers precede `overtaken_by`, the last local change of the
+    /// path.
     overtaken_below: u64,
     overtaken_by: LocalChange,
     /// No later change is merged into those below this number, since a local call came in between.
@@ -162,11 +165,13 @@ pub(crate) struct RemoteChanges {
     changes: BTreeMap<u64, (Arc<str>, PendingChange)>,
     directories: HashMap<Arc<str>, ChangeQueue>,
     znodes: HashMap<Arc<str>, History>,
-    /// By the number of their last change.
+    /// The queued renames, by the sequence number of their last change.
     renames: BTreeMap<u64, Rename>,
-    /// The last local change of their targets, whose own changes are finished first.
+    /// For each queued rename, the last local change of its target. The target's `History` may be
+    /// gone before the rename is replayed.
     overtaken_targets: HashMap<u64, LocalChange>,
-    /// For each local call that is about to give a znode its inode, the next number at its start.
+    /// For each local call that is about to give a znode its inode, `next_number` at the start of
+    /// the call. Renames from that number on wait for the call.
     arrivals: Vec<u64>,
     /// Directories with changes that are not being replayed.
     ready: VecDeque<Arc<str>>,
@@ -195,7 +200,7 @@ impl RemoteChanges {
         self.put(znode, PendingChange { was_there, last, is_changed, zxid, after, ..nothing })
     }
 
-    /// Records that a value that was set here must be reported.
+    /// Queues an inotify event for a local write. Returns false if the queue is full.
     pub(crate) fn queue_own_value(&mut self, znode: &str, zxid: Zxid, omits_close: bool) -> bool {
         let set = PendingChange { is_changed: true, omits_close, ..PendingChange::default() };
         self.put(znode, PendingChange { zxid: Some(zxid), after: Zxid(zxid.0 - 1), ..set })
@@ -206,7 +211,7 @@ impl RemoteChanges {
         self.put(znode, PendingChange { after, ..PendingChange::default() })
     }
 
-    /// Records that a znode created here must be reported under its actual name.
+    /// Queues `IN_CREATE` for the real name of a znode that was created locally with a suffix.
     pub(crate) fn queue_suffixed(&mut self, znode: &str, shape: Shape, after: Zxid) -> bool {
         self.put(znode, PendingChange { suffixed: Some(shape), after, ..PendingChange::default() })
     }
@@ -224,7 +229,7 @@ impl RemoteChanges {
         self.next_number
     }
 
-    /// Returns whether the queue is so short that it keeps each change of a name.
+    /// Returns whether the queue is short enough to keep creations and deletions unmerged.
     pub(crate) fn is_exact(&self) -> bool {
         self.changes.len() < self.limits.exact
     }
@@ -234,7 +239,8 @@ impl RemoteChanges {
         let Limits { all, exact } = self.limits;
         let has_room = self.changes.len() < all && self.renames.len() < exact;
         if has_room {
-            // No change is merged into one before a rename.
+            // Insert the rename first, which keeps its deletion from being merged into an earlier
+            // change.
             self.renames.insert(self.next_number, rename.clone());
             self.queue_event(&rename.from, ZnodeChangeKind::Deleted, Some(rename.zxid), after);
         }
@@ -248,7 +254,7 @@ impl RemoteChanges {
         self.next_number
     }
 
-    /// Returns whether a rename may have become due.
+    /// Stops holding back renames for a local call. Returns whether the replayer must be woken.
     pub(crate) fn end_arrival(&mut self, begun: u64) -> bool {
         if let Some(index) = self.arrivals.iter().position(|it| *it == begun) {
             self.arrivals.swap_remove(index);
@@ -261,7 +267,7 @@ impl RemoteChanges {
         self.renames.values()
     }
 
-    /// Returns the transactions of a znode's deletions to replay, as far as they are known.
+    /// Returns the zxid of each queued deletion of a znode; `None` where the server has sent none.
     pub(crate) fn deletions(&self, znode: &str) -> impl Iterator<Item = Option<Zxid>> {
         let numbers = self.znodes.get(znode).into_iter().flat_map(|history| &history.numbers);
         let changes = numbers.map(|number| &self.changes[number].1);
@@ -277,7 +283,8 @@ impl RemoteChanges {
         }
     }
 
-    /// Records a local change of a name. Without its transaction, it is newer than the whole queue.
+    /// Records that a local change of a path supersedes its queued changes up to `zxid`, or all of
+    /// them if that is `None`.
     pub(crate) fn overtake(&mut self, znode: &str, local: LocalChange, zxid: Option<Zxid>) {
         let is_later = |number: &u64| {
             let (_, change) = &self.changes[number];
@@ -374,9 +381,9 @@ impl RemoteChanges {
         None
     }
 
-    /// Returns whether a change waits for none in another directory. It follows the changes of its
-    /// directory, and a deletion follows those of its entries. A rename, which changes the meaning
-    /// of paths, follows everything before it and precedes everything after it.
+    /// Returns whether a change waits for none in another directory. A change comes after earlier
+    /// changes of its parent znode, and a deletion after those of its children. A rename, which
+    /// changes the meaning of paths, is a barrier for all changes.
     fn is_due(&self, directory: &str, number: u64) -> bool {
         let (znode, remote) = &self.changes[&number];
         let is_earlier = |numbers: &VecDeque<u64>| numbers.front().is_some_and(|it| *it < number);
@@ -386,7 +393,8 @@ impl RemoteChanges {
                 self.changes.keys().next() == Some(rename)
                     && self.arrivals.iter().all(|begun| begun > rename)
             }
-            // The queue of the root contains the root too.
+            // Changes of the root are queued with those of its entries, so they are already in
+            // order.
             _ if &**znode == directory => true,
             _ => {
                 let above = self.znodes.get(directory).filter(|_| directory != "/");
@@ -398,8 +406,9 @@ impl RemoteChanges {
         }
     }
 
-    /// Returns how a change is replayed. That is certain after a reply that was requested after its
-    /// event, since all events of a transaction precede it.
+    /// Returns whether a change is replayed alone or with a rename. The result is final once a
+    /// reply has arrived after its watch event, since all events of a transaction precede the next
+    /// reply.
     pub(crate) fn role(&self, number: u64) -> Replay {
         let zxid = self.changes.get(&number).and_then(|(_, remote)| remote.zxid);
         match self.renames.range(number..).next() {
@@ -433,7 +442,8 @@ impl RemoteChanges {
         later
     }
 
-    /// Records that a value was reported, so that queued changes that it contains are not.
+    /// Records that the value with this mzxid was announced, so that the queued writes which it
+    /// includes cause no further events.
     pub(super) fn value_replayed(&mut self, znode: &str, mzxid: Zxid) {
         if let Some(history) = self.znodes.get_mut(znode) {
             history.replayed = Some(mzxid);
@@ -478,7 +488,7 @@ impl RemoteChanges {
         self.znodes.contains_key(znode) || self.is_renamed(znode)
     }
 
-    /// Returns whether a comparison has found one of them.
+    /// Returns whether any queued change of a znode comes from a comparison.
     pub(crate) fn has_compared(&self, znode: &str) -> bool {
         let mut numbers = self.znodes.get(znode).into_iter().flat_map(|history| &history.numbers);
         numbers.any(|number| self.changes[number].1.compared.is_some())
@@ -502,7 +512,7 @@ impl RemoteChanges {
         znodes.filter(|znode| path::is_within(znode, path)).cloned().collect()
     }
 
-    /// Unlocks the directories of all batches, whose tasks no longer exist.
+    /// Unlocks the directories whose batches the predecessor was replaying at the take-over.
     pub(super) fn take_back(&mut self) {
         let taken = self.directories.iter().filter(|(_, queue)| queue.taken.is_some());
         let mut taken: Vec<_> = taken.map(|(directory, _)| directory.clone()).collect();

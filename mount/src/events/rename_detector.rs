@@ -18,12 +18,12 @@ pub(crate) struct Rename {
     pub zxid: Zxid,
     /// Whether the target is the same znode as before, with the source's data.
     pub keeps_target: bool,
-    /// The number that the first of its changes has in the replay queue, if it is queued.
+    /// The sequence number of the rename's first change in the replay queue, if it is queued.
     pub first: u64,
 }
 
 impl Rename {
-    /// Returns where it moves a znode at or below its source.
+    /// Returns the path after the rename of a znode at or below the source.
     pub(crate) fn new_path(&self, znode: &str) -> Option<String> {
         path::is_within(znode, &self.from)
             .then(|| format!("{}{}", self.to, &znode[self.from.len()..]))
@@ -34,20 +34,22 @@ impl Rename {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Detected {
     Nothing,
-    /// It completes a rename.
+    /// The event completes a rename.
     Rename(Rename),
-    /// It completes a rename onto the `@data` of a directory above the source, as by `sed -i`.
+    /// The event completes a rename onto the `@data` of a directory above the source, as by
+    /// `sed -i`.
     OntoData(String, Zxid),
-    /// It follows what has seemed to be a whole rename.
+    /// The transaction goes on after what looked like a complete rename, so it is not one.
     Mistake,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// At most a replaced target was deleted.
+    /// No event so far, except perhaps the deletion of a target that is being replaced.
     #[default]
     Start,
-    /// With the number of znodes below the target whose originals are not deleted yet.
+    /// The target was created or set. `below` counts the znodes created below it whose originals
+    /// are not deleted yet.
     Target {
         is_kept: bool,
         below: usize,
@@ -56,14 +58,14 @@ pub(crate) enum Stage {
     Other,
 }
 
-/// Follows the events of the latest transaction.
+/// Matches the watch events of the latest transaction against the pattern of a rename.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RenameDetector {
     zxid: Zxid,
     stage: Stage,
     target: String,
     first: u64,
-    /// `None` in a transaction whose first events a predecessor has seen.
+    /// `None` if a take-over came in the middle of the transaction's events.
     names: Option<Names>,
     deletion: Option<u64>,
 }

@@ -18,12 +18,13 @@ pub(crate) struct Ticket {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Survey {
-    /// The listing that is on its way, with the names whose deletion was reported since.
+    /// The listing in flight, with the names whose deletion was announced since it was requested.
     listing: Option<(Ticket, HashSet<Box<str>>)>,
     lacks_kinds: bool,
-    /// Whether it has too many names to be listed now.
+    /// Whether the directory has too many entries to be surveyed now.
     is_too_large: bool,
-    /// Whether the kernel was asked to forget it, which it does unless a program uses it.
+    /// Whether a sweep has asked the kernel to evict the directory. If it is still here, a program
+    /// uses it.
     was_pruned: bool,
 }
 
@@ -62,7 +63,8 @@ impl Announced {
         Some(ticket)
     }
 
-    /// Ends a listing, and returns the names that were removed meanwhile unless it is outdated.
+    /// Ends a survey's listing, and returns the names that were removed meanwhile. Returns `None`
+    /// if events were lost or a newer survey has begun.
     fn end_listing(&mut self, directory: &str, ticket: Ticket) -> Option<HashSet<Box<str>>> {
         let survey = &mut self.directories.get_mut(directory)?.survey;
         let (_, removed) = survey.listing.take_if(|(begun, _)| *begun == ticket)?;
@@ -90,7 +92,7 @@ impl Announced {
         }
     }
 
-    /// Records all children of a directory. Those already known keep their reported state.
+    /// Records all children of a directory. Those already known keep their announced state.
     pub(crate) fn surveyed(&mut self, directory: &str, children: Vec<(String, Child)>) {
         let Some(known) = self.directories.get_mut(directory) else { return };
         if known.is_complete || self.reported_up_to.is_some() {
@@ -106,7 +108,7 @@ impl Announced {
         self.names += known.children.len() - before;
     }
 
-    /// Completes the children of which a listing has given only the names.
+    /// Adds file types and zxids to the children of which a survey has recorded only the names.
     pub(crate) fn classified(&mut self, directory: &str, children: Vec<(String, Child)>) {
         let is_connected = self.reported_up_to.is_none();
         let Some(known) = self.directories.get_mut(directory).filter(|_| is_connected) else {
@@ -130,7 +132,7 @@ impl Announced {
         self.directories.values_mut().for_each(|known| known.survey.was_pruned = true);
     }
 
-    /// Returns whether the kernel has kept a directory since then.
+    /// Returns whether the kernel has kept a directory although a sweep asked for its eviction.
     pub(crate) fn has_survived(&self, directory: &str) -> bool {
         self.directories.get(directory).is_some_and(|known| known.survey.was_pruned)
     }
