@@ -1,5 +1,5 @@
-//! What the file system needs from its machine: clocks, a kernel that drops cached data, and a way
-//! to repeat remote changes on the mountpoint. The simulator implements them too.
+//! What the file system needs from its machine: clocks, a kernel that invalidates cached data, and
+//! a way to replay remote changes on the mountpoint. The simulator implements them too.
 
 use std::io;
 use std::pin::Pin;
@@ -12,7 +12,7 @@ pub type Waiting<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Reads clocks and sleeps.
 pub trait Timer: Send + Sync + 'static {
-    /// Returns the time since some moment before the mount.
+    /// Returns the monotonic time, from an arbitrary origin before the mount.
     fn now(&self) -> Duration;
 
     fn wall(&self) -> SystemTime;
@@ -25,25 +25,25 @@ pub trait Kernel: Send + Sync + 'static {
     /// Invalidates cached data at once. Fails with `ENOENT` for an unknown inode.
     fn forget(&self, what: Forget) -> io::Result<()>;
 
-    /// Raises the length that the kernel has for a file, whose last byte is `last`. Waits for reads.
+    /// Raises the `i_size` of a file, whose last byte is `last`. Waits for pending reads.
     fn extend(&self, _inode: u64, _length: u64, _last: u8) -> Waiting<()> {
         Box::pin(async {})
     }
 
-    /// Makes the kernel look up these names of a directory again. Waits for pending requests in it,
-    /// so no request may wait for this.
+    /// Expires these dentries of a directory. Waits for pending requests in the directory, so no
+    /// request may wait for this.
     fn expire_names(&self, directory: u64, names: Vec<String>) -> Waiting<()>;
 
-    /// Invalidates a name and everything below it. Waits like [`Kernel::expire_names`].
+    /// Invalidates a dentry and everything below it. Waits like [`Kernel::expire_names`].
     fn drop_name(&self, directory: u64, name: &str) -> Waiting<()>;
 
-    /// Makes the kernel forget those of these inodes that no program uses, in this order. Returns
-    /// false if it cannot do that.
+    /// Makes the kernel evict those of these inodes that no program uses, in this order. Returns
+    /// false if the kernel does not support that.
     fn prune(&self, _inodes: Vec<u64>) -> Waiting<bool> {
         Box::pin(async { false })
     }
 
-    /// Frees what the kernel has kept of absent names. Waits like [`Kernel::expire_names`].
+    /// Frees the negative dentries of these names. Waits like [`Kernel::expire_names`].
     fn drop_absent_names(&self, _directory: u64, _names: Vec<String>) -> Waiting<()> {
         Box::pin(async {})
     }
@@ -53,7 +53,7 @@ pub trait Kernel: Send + Sync + 'static {
         Box::pin(async {})
     }
 
-    /// Repeats a change on the mountpoint. Waits like [`Kernel::expire_names`].
+    /// Replays a change on the mountpoint. Waits like [`Kernel::expire_names`].
     fn replay(&self, command: ReplayCommand) -> Waiting<Result<(), ReplayError>>;
 }
 
@@ -66,12 +66,12 @@ pub enum Forget {
     Listing(u64),
 }
 
-/// A change to repeat on the mountpoint.
+/// A change to replay on the mountpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplayCommand {
     /// The path relative to the mountpoint, without slashes at its ends. Empty for the root.
     pub directory: String,
-    /// The name in that directory.
+    /// The name of the entry in `directory`.
     pub name: String,
     pub action: ReplayAction,
 }
@@ -88,7 +88,7 @@ pub enum ReplayAction {
     CreateLink,
     /// `open` for writing, and a modification.
     Modify,
-    /// `open` for writing only.
+    /// `open` for writing and `close`, which causes `IN_CLOSE_WRITE` without `IN_MODIFY`.
     Close,
     /// Sets the modification time of a symbolic link.
     ModifyLink,

@@ -19,15 +19,16 @@ pub(super) struct Case<'a> {
     pub remote: PendingChange,
     pub later: LaterChanges,
     pub now: Option<&'a Znode>,
-    /// A transaction that `now` includes.
+    /// `now` is at least as new as this zxid.
     pub as_of: Zxid,
-    /// The type that the znode had, if it is gone and a rename shows it.
+    /// The type of a znode that was renamed before it could be read, taken from the rename's
+    /// target.
     pub former_shape: Option<Shape>,
 }
 
 impl Case<'_> {
-    /// Returns whether later changes in the queue have led to the present state, so that it says
-    /// nothing about this one.
+    /// Returns whether later queued changes have deleted or recreated the znode, so that its
+    /// present state says nothing about this change.
     pub(super) fn is_past(&self) -> bool {
         let LaterChanges { is_deleted, is_recreated, .. } = self.later;
         match self.remote.last {
@@ -42,8 +43,8 @@ impl Case<'_> {
         inode.is_created_after(self.as_of)
     }
 
-    /// Returns a transaction such that every znode that was created at the path before it is gone.
-    /// For a past change it is zero, since the queue still has the events of those znodes.
+    /// Returns a zxid such that every znode created at the path before it is gone. It is zero if
+    /// later queued changes delete or recreate the znode, since their replays remove the inodes.
     pub(super) fn gone_before(&self) -> Zxid {
         match self.now {
             _ if self.is_past() => Zxid::ZERO,
@@ -55,7 +56,7 @@ impl Case<'_> {
     /// Returns whether a znode was created no later than the change.
     pub(super) fn is_old(&self, czxid: Zxid) -> bool {
         match (self.remote.zxid, self.now) {
-            // One transaction can delete a znode and create its successor.
+            // One transaction can delete a znode and create another at the same path.
             (Some(zxid), _) if self.remote.last == Some(Deleted) => czxid < zxid,
             (Some(zxid), _) => czxid <= zxid,
             (None, Some(now)) if self.later.is_recreated => czxid < now.stat.czxid,
@@ -63,7 +64,8 @@ impl Case<'_> {
         }
     }
 
-    /// Returns whether the change contains no close that is still to be reported.
+    /// Returns whether the replay must omit `IN_CLOSE_WRITE`: the change consists of interim
+    /// commits, or the kernel reports the close itself.
     pub(super) fn omits_close(&self, announced: &Announced) -> bool {
         let child = self.remote.compared.and(announced.child(self.znode)).unwrap_or_default();
         let reported = self.remote.after.max(child.mzxid);
@@ -74,7 +76,8 @@ impl Case<'_> {
         self.remote.omits_close || !self.is_past() && self.now.is_some_and(is_open)
     }
 
-    /// Returns the state of the znode's own name, under which the kernel may hold an inode.
+    /// Returns the replay policy's input for the znode's directory entry. `inode` is what the
+    /// kernel holds under that name.
     pub(super) fn state(&self, announced: &Announced, inode: Option<&Inode>) -> State {
         let Some(now) = self.now else { return self.absent(announced, inode) };
         let child = announced.child(self.znode);
@@ -123,7 +126,8 @@ impl Case<'_> {
             Some(_) => Known::Yes,
             None if self.remote.was_there => Known::Yes,
             None if self.remote.last == Some(Created) => Known::Maybe,
-            // Its creation may have overtaken the removal of a predecessor.
+            // A local creation with a suffix may have superseded the queued removal of an earlier
+            // znode at the path.
             None if self.remote.suffixed.is_some() => Known::Maybe,
             None if announced.seen().contains(self.znode) => Known::Maybe,
             None => announced.child(self.znode).map_or(Known::No, |_| Known::Maybe),
@@ -136,7 +140,8 @@ impl Case<'_> {
         State::Absent { known, deletion }
     }
 
-    /// Returns the state of a [past](Case::is_past) change, before which the name had this type.
+    /// Returns the replay policy's input for a change that later ones have
+    /// [outdated](Case::is_past). `old` is the file type before the change.
     pub(super) fn past_state(&self, old: Shape) -> State {
         let Case { remote, later, .. } = self;
         let is_replayed = later.replayed.zip(remote.zxid).is_some_and(|(value, it)| value >= it);
@@ -157,7 +162,8 @@ impl Case<'_> {
         inode: Option<&Inode>,
     ) -> State {
         let child = announced.child(self.znode).unwrap_or_default();
-        // The kernel may have forgotten the file, and the directory may already have the new state.
+        // No single sign suffices: the kernel may have evicted `@data`, and the directory's inode
+        // may already have the new length.
         let was_shown = inode.is_some() || directory.length() > 0 || child.has_data;
         let is_set = self.remote.is_changed
             || self.compared(announced, now).is_some_and(|up_to| child.was_set(&now.stat, up_to));
@@ -175,20 +181,23 @@ impl Case<'_> {
         self.remote.zxid.is_some_and(|zxid| czxid > zxid)
     }
 
-    /// Returns whether a value is complete, and no earlier replay has reported it.
+    /// Returns whether a file has a value to announce: its creator has written it, and no earlier
+    /// replay has reported this mzxid.
     fn is_new_value(&self, now: &Znode) -> bool {
         self.later.replayed != Some(now.stat.mzxid) && !now.is_unfinished()
     }
 
-    /// If a comparison has found the change, returns the transaction up to which the znode was
-    /// announced. A restored znode has old transactions, and a program may have looked it up first.
+    /// If a comparison has found the change, returns the zxid up to which the znode was announced.
+    /// That is zero for a znode restored from a backup, which is new to watchers despite its old
+    /// czxid.
     fn compared(&self, announced: &Announced, now: &Znode) -> Option<Zxid> {
         let up_to = self.remote.compared?;
         let is_restored = now.stat.czxid <= up_to && announced.lacks(self.znode);
         Some(if is_restored { Zxid::ZERO } else { up_to })
     }
 
-    /// Like [`Case::compared`], if an event precedes the comparison that will find a creation.
+    /// Like [`Case::compared`], for a znode that was created during an outage and has a later watch
+    /// event before the comparison finds it.
     fn missed_creation(&self, announced: &Announced, now: &Znode) -> Option<Zxid> {
         announced.missed_of(self.znode).filter(|&up_to| match announced.child(self.znode) {
             Some(child) => child.was_replaced(&now.stat, up_to),

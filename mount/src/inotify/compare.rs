@@ -1,9 +1,8 @@
-//! Searches for missed changes: compares what was reported to local programs with the servers,
-//! and replays the differences. ZooKeeper does not repeat missed events of
-//! persistent watches after a reconnection.
+//! Searches for missed changes: compares the announced state with the servers, and replays the
+//! differences. ZooKeeper does not resend missed events of persistent watches after a reconnection.
 //!
-//! One window of requests is pending at a time, whatever its directories. So memory remains bounded
-//! on both sides, and a program's request waits behind no more than that.
+//! One window of requests is in flight at a time, across all directories. So memory remains bounded
+//! on both sides, and a program's request waits behind at most one window.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,11 +26,12 @@ const DIRECTORIES_AT_ONCE: Limit = Limit::new(8, 1);
 /// The number of znodes to compare at once.
 const COMPARED_AT_ONCE: Limit = Limit::new(1024, 2);
 
-/// The number of children from which a request for the changed ones is worth its round trip.
+/// From this many children on, the server is asked which ones have changed, instead of for the stat
+/// of each.
 const LARGE: Limit = Limit::new(64, 2);
 
-/// How long a comparison leaves the servers to programs: a multiple of the time that its first
-/// request has taken, up to a maximum. After an election all mounts of a fleet return at once.
+/// A comparison first waits for this multiple of its first request's latency, up to `DELAY_MAX`.
+/// After an election all mounts reconnect at once, and the requests of programs go first.
 const DELAY_FACTOR: u32 = 8;
 const DELAY_MAX: Duration = Duration::from_secs(4);
 
@@ -45,21 +45,23 @@ const DESCRIBED_WINDOW: Limit = Limit::new(1024, 2);
 const ROOM_PAUSE: Duration = Duration::from_millis(10);
 
 impl Replayer {
-    /// Compares everything that was reported with the servers. Returns false if more changes were
-    /// missed meanwhile.
+    /// Compares the announced state with the servers. Returns false if more changes were missed
+    /// meanwhile.
     pub(crate) async fn compare(self: &Arc<Self>) -> Result<bool> {
         let Some(missed) = self.cache.lock().announced().missed() else { return Ok(true) };
         let reported_up_to = missed.reported_up_to;
         let (begun, was_connected) = (self.tree.now(), self.tree.is_connected());
-        // The root's data is not an entry of any other directory.
+        // The root has no parent whose comparison would cover its data.
         if self.tree.probe("/").await?.is_some_and(|stat| stat.mzxid > reported_up_to) {
             self.hand_to_replay("/", reported_up_to).await;
         }
-        // The length of another outage tells nothing about the load.
+        // Skip the delay if the request has waited through an outage: its latency then says nothing
+        // about the load.
         if was_connected && self.cache.lock().announced().missed() == Some(missed) {
             self.tree.sleep(DELAY_MAX.min((self.tree.now() - begun) * DELAY_FACTOR)).await;
         }
-        // If these were deleted meanwhile, neither a listing nor the reported state names them.
+        // Programs have seen these unannounced znodes. If one was deleted meanwhile, it is in
+        // neither a listing nor the announced state.
         for znode in self.unreported().await {
             self.hand_to_replay(&znode, reported_up_to).await;
         }
@@ -71,7 +73,7 @@ impl Replayer {
         Ok(self.cache.lock().comparison_ended(missed))
     }
 
-    /// Returns the znodes that programs may have seen although they do not count as reported.
+    /// Returns the znodes that programs may have seen although they are not announced.
     async fn unreported(&self) -> BTreeSet<Arc<str>> {
         let (mut znodes, mut cursor) = (BTreeSet::new(), None);
         loop {
@@ -90,7 +92,7 @@ impl Replayer {
     ) -> Result<()> {
         let paths: Vec<&str> = directories.iter().map(|directory| &**directory).collect();
         let stats = self.followed.follow_and_probe(&paths).await?;
-        // A deleted directory is reported by its parent.
+        // The comparison of its parent finds a deleted directory.
         let existing: Vec<_> =
             paths.iter().zip(stats).filter_map(|(path, stat)| Some((*path, stat?))).collect();
         let existing = self.compare_closed(existing, reported_up_to).await?;
@@ -107,7 +109,8 @@ impl Replayer {
         self.compare_children(due, reported_up_to).await
     }
 
-    /// Deals with the directories that are or were closed, and returns the others.
+    /// Records the directories that the mount may not read, compares those that have become
+    /// readable again, and returns all others.
     async fn compare_closed<'a>(
         &self,
         directories: Vec<(&'a str, Stat)>,
@@ -116,7 +119,8 @@ impl Replayer {
         let mut others = Vec::new();
         for (directory, stat) in directories {
             let closed_after = self.cache.lock().closed_directories().closed_after(directory);
-            // A hidden znode has an empty stat, and so may one that has no changes.
+            // An unreadable znode has an all-zero stat, but so may a readable one that was never
+            // changed.
             if stat == Stat::default()
                 && self.tree.exists(directory, false).await.unless(NoAuth)?.is_none()
             {
@@ -133,8 +137,9 @@ impl Replayer {
         Ok(others)
     }
 
-    /// Finds the deleted children of a directory. Returns the others that may differ, each with
-    /// whether all names of the directory were reported. The requests are sent at once.
+    /// Queues the deleted children of a directory. Returns the other children that may differ, each
+    /// with whether the directory was fully surveyed. The first requests are sent before the future
+    /// is polled.
     fn compare_names(
         &self,
         directory: &str,
@@ -152,7 +157,8 @@ impl Replayer {
         async move {
             let Some(is_complete) = is_complete else { return Ok(Vec::new()) };
             let changed = OptionFuture::from(changed).await.flatten();
-            // The names that no survey has found may have changed too.
+            // Without a complete survey, list the directory: entries that are not on record may
+            // have changed too.
             let listing = listing.or_else(|| (!is_complete && changed.is_none()).then(list));
             let mut listed = None;
             if let Some((reported, listing)) = listing {
@@ -166,7 +172,7 @@ impl Replayer {
                         }
                         listed = Some(names);
                     }
-                    // The reply would be too large at every further attempt.
+                    // The listing exceeds the size limit of a reply, so a retry would fail too.
                     Err(failure) if failure.errno() == Errno::EFBIG => {}
                     Err(failure) => return Err(failure),
                 }
@@ -186,7 +192,8 @@ impl Replayer {
             let stats = self.tree.probe_all(&paths).await?;
             for ((znode, is_complete), stat) in window.iter().zip(stats) {
                 let reported = self.cache.lock().announced().child(znode);
-                // The replay of an older change will alter what was reported.
+                // A queued change will alter the announced state, so compare again after its
+                // replay.
                 let is_pending = self.cache.lock().changes().is_pending(znode);
                 if is_pending || differs(reported, stat.as_ref(), reported_up_to, *is_complete) {
                     self.hand_to_replay(znode, reported_up_to).await;
@@ -212,7 +219,7 @@ impl Replayer {
     }
 
     /// Lists the children of a directory that the kernel holds, so that later deletions can be
-    /// detected with their types. After an outage it is repeated.
+    /// detected with their types. A survey that an outage interrupts is retried.
     pub(crate) async fn survey(&self, directory: &str) {
         let Some(ticket) = self.cache.lock().begin_survey(directory) else { return };
         let names = match self.names_to_remember(directory).await {
@@ -260,8 +267,8 @@ impl Replayer {
         Ok(children)
     }
 
-    /// Finds the deleted ones among the znodes that ACLs have hidden in a directory. After a
-    /// failure, the comparison does.
+    /// Lists a directory to find which of its unreadable entries were deleted. If the connection is
+    /// lost, the next comparison finds them.
     pub(super) async fn find_concealed(&self, directory: &str) {
         if let Ok((names, stat)) = self.tree.get_children(directory, false).await {
             let view = &mut self.cache.lock();
@@ -270,8 +277,8 @@ impl Replayer {
     }
 }
 
-/// Returns the children of a directory that may differ from their reported state. Without `listed`
-/// its names are the same, and without `changed` any child may have changed.
+/// Returns the children of a directory that may differ from their announced state. `listed` is
+/// `None` if the set of names is unchanged, and `changed` is `None` if any child may have changed.
 fn suspects(
     view: &KernelView,
     directory: &str,
@@ -290,7 +297,7 @@ fn suspects(
     names.into_iter().collect()
 }
 
-/// Returns whether a znode differs from its reported state.
+/// Returns whether a znode differs from its announced state.
 fn differs(
     reported: Option<Child>,
     now: Option<&Stat>,

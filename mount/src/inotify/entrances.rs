@@ -17,11 +17,12 @@ use crate::caller::mounts::{MountEntry, foreign_mounts_of, mounts_of};
 use crate::kernel::Timer;
 use crate::system::{SystemTimer, statx};
 
-/// The number of files that statfs(2) shows to the mount's own helper, and to no other process. The
-/// kernel gives the device number of an unmounted file system to the next one.
+/// A magic `f_files` that statfs(2) returns only to the mount's own helper, which recognizes its
+/// file system by it. The device number is not enough, since the kernel reuses it after an unmount.
 pub(crate) const OWN_MOUNT_FILES: u64 = 0x7a6e_6f64;
 
-/// The time between searches while no mount shows a directory.
+/// The minimum time between searches of the mount tables for a directory that the helper cannot
+/// reach.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Entrances {
@@ -30,7 +31,7 @@ pub(super) struct Entrances {
     others: Mutex<Search>,
 }
 
-/// The last search for other mounts.
+/// The result of the last search for other mounts of this file system, such as bind mounts.
 #[derive(Default)]
 struct Search {
     found: Vec<MountEntry>,

@@ -33,7 +33,7 @@ pub(super) const ROLE: Role = Role(c"znode-replay");
 /// IDs of its threads, and then for each order its number and errno, 0 for success.
 pub(super) type Order = (u64, (u32, u32), ReplayCommand);
 
-/// How often the helper shows that it runs, with the answer to the unused number 0.
+/// The interval of the helper's heartbeat, which is a reply with the unused command number 0.
 pub(super) const PULSE: Duration = Duration::from_secs(1);
 
 /// Returns whether the arguments, including the program name, are those of a helper.
@@ -72,14 +72,14 @@ fn serve(mountpoint: PathBuf) -> io::Result<()> {
             }
         })?;
     }
-    // The kernel reports threads to the mount process, not processes.
+    // FUSE requests carry thread IDs, so the mount needs those to recognize the helper.
     send(&mut io::stdout(), announced.iter().take(WORKERS).collect::<Vec<_>>())?;
     std::thread::Builder::new().stack_size(128 * 1024).spawn(|| {
         while send(&mut io::stdout().lock(), (0_u64, 0_i32)).is_ok() {
             std::thread::sleep(PULSE);
         }
     })?;
-    // Threads that wait for a mount process that has ended end with this process.
+    // The workers are not joined: they may be blocked on a dead mount, and end with this process.
     while let Ok(order) = receive(&mut io::stdin().lock()) {
         orders.send(order).map_err(io::Error::other)?;
     }
@@ -107,7 +107,7 @@ fn perform(
         ReplayAction::CreateDirectory => mkdirat(&directory, name, Mode::S_IRWXU),
         ReplayAction::CreateLink => symlinkat(".", &directory, name),
         ReplayAction::Modify => match open_below(&directory, name, OFlag::O_WRONLY) {
-            // It is a running program.
+            // The file is being executed, and cannot be opened for writing.
             Err(Errno::ETXTBSY) => report_write(&directory, name),
             opened => report_modification(&opened?),
         },
@@ -153,7 +153,8 @@ fn touch(directory: &OwnedFd, name: &str) -> Result<(), Errno> {
 fn report_write(directory: &OwnedFd, name: &str) -> Result<(), Errno> {
     let file = open_below(directory, name, OFlag::O_PATH)?;
     match touch(directory, name) {
-        // The file is another user's. The kernel takes the length from the mount's reply.
+        // Only the owner may set the time. Truncating is harmless: the mount changes nothing, and
+        // `i_size` comes from its reply.
         Err(Errno::EPERM) => truncate(own_descriptor_path(&file).as_str(), 0),
         result => result,
     }
@@ -168,7 +169,7 @@ fn descend(root: OwnedFd, path: &str) -> Result<OwnedFd, Errno> {
         let end = if rest.len() <= STEP_LENGTH_MAX {
             rest.len()
         } else {
-            // Names are much shorter than a step.
+            // A file name is much shorter than `STEP_LENGTH_MAX`, so there is a slash to split at.
             rest.as_bytes()[..STEP_LENGTH_MAX]
                 .iter()
                 .rposition(|byte| *byte == b'/')

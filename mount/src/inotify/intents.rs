@@ -14,11 +14,12 @@ use crate::events::rename_detector::Rename;
 use crate::kernel::{ReplayAction, ReplayCommand};
 use crate::tree::{Shape, Znode};
 
-/// An empty directory in the root that only the helper sees. It stands for the directories that the
-/// kernel does not hold, as one end of a rename, and for that of an inode without a name.
+/// An empty directory in the root that only the helper sees. It is the source or target directory
+/// of a rename if the kernel does not hold the real one, and the way to reach inodes without a
+/// dentry.
 pub(super) const OUTSIDE_NAME: &str = "@replay";
 
-/// The number of that directory in an intent. No inode has it.
+/// Stands for the inode number of `@replay`, the helper's private directory. No real inode has it.
 pub(super) const OUTSIDE: u64 = 0;
 
 /// The intended effect of a pending command.
@@ -26,38 +27,40 @@ pub(super) const OUTSIDE: u64 = 0;
 pub(crate) enum Intent {
     /// The znode appears with this name.
     Appear { shape: Shape, path: Box<str>, znode: Znode },
-    /// Its data was set.
+    /// The znode's data was set.
     Modify { shape: Shape, path: Box<str>, znode: Znode },
     /// The name disappears.
     Vanish(Vanishing),
-    /// The change concerns a znode that is gone, for which the kernel gets an inode of its own.
+    /// The znode is already gone, so the helper gets a temporary inode to replay the change on.
     Placeholder { shape: Shape, path: Box<str>, appears: bool },
     /// The name is the target of a rename.
     Arrive(Rename),
     /// The name is the target of a rename that only the watchers of an alias see.
     Vacant,
-    /// The name stands for this inode, which was deleted, renamed or revealed.
+    /// The name resolves to this inode, whether or not the inode table has such a dentry.
     Inode(u64),
-    /// The intent of a step that makes up for a removal which a local creation has overtaken.
+    /// Wraps a step that replays a remote removal after a local program has already recreated the
+    /// name.
     Late(Box<Intent>),
 }
 
-/// What a name that disappears stands for.
+/// The file or directory whose dentry the helper is about to remove.
 #[derive(Clone, Debug)]
 pub(crate) struct Vanishing {
     pub shape: Shape,
     /// The inode, once it is known.
     pub inode: Option<u64>,
     pub path: Box<str>,
-    /// Whether the znode still exists but is shown as something else.
+    /// Whether the znode still exists, for example with another file type.
     pub lives_on: bool,
-    /// Every znode that was created at the path before this transaction is gone. The late answer to
-    /// a program's lookup may bring one while the command runs.
+    /// Every znode that was created at the path before this zxid is gone. A late reply to a
+    /// program's lookup may add an inode for such a znode while the command runs.
     pub gone_before: Zxid,
 }
 
 impl Intent {
-    /// Returns the path of the znode whose name it concerns.
+    /// Returns the path of the znode, if the intent concerns its own name and not `@data`,
+    /// `NAME@dir` or an alias.
     fn znode(&self) -> Option<&str> {
         match self {
             Intent::Appear { shape, path, .. }
@@ -70,7 +73,8 @@ impl Intent {
         }
     }
 
-    /// Returns `None` if a local program has changed the name, whose event must remain the last.
+    /// Returns `None` if a local program has changed the path since: the inotify event of that
+    /// change must remain the last.
     fn unless_overtaken(self, changes: &RemoteChanges) -> Option<Intent> {
         let local = self.znode().and_then(|znode| changes.overtaken_by(znode));
         match self {
@@ -80,7 +84,7 @@ impl Intent {
     }
 }
 
-/// A command with the information to answer its requests.
+/// A command for the helper, with what is needed to answer the FUSE requests that it causes.
 #[derive(Debug)]
 pub(crate) struct ReplayStep {
     /// The inode of the directory.
@@ -92,7 +96,8 @@ pub(crate) struct ReplayStep {
 }
 
 impl ReplayStep {
-    /// Returns whether it removes a znode's own name.
+    /// Returns whether the step removes a znode's own name, and not `@data`, `NAME@dir` or an
+    /// alias.
     pub(super) fn removes_name(&self) -> bool {
         matches!(self.command.action, ReplayAction::Unlink | ReplayAction::RemoveDirectory)
             && self.intent.znode().is_some()
@@ -110,7 +115,7 @@ impl ReplayStep {
     }
 }
 
-/// Returns a name with the number of its directory as intents have it.
+/// Replaces a dentry's parent with `OUTSIDE` if that parent is the helper's directory `@replay`.
 fn as_intended<'a>(inodes: &InodeTable, dentry: Dentry<'a>) -> Dentry<'a> {
     let is_outside = |inode: &Inode| !inode.is_live() && &*inode.name == OUTSIDE_NAME;
     let parent = inodes.get(dentry.parent);
@@ -165,7 +170,8 @@ impl Intents {
             (Some(Intent::Modify { shape, path, znode }), None) => {
                 view.add_replayed_lookup(dentry, shape, &path, znode)
             }
-            // The kernel may have forgotten a name whose watchers must be notified.
+            // The kernel may have evicted the inode, but the directory's watchers still need
+            // `IN_DELETE`.
             (Some(Intent::Vanish(meant)), None) => {
                 let found =
                     view.add_replayed_lookup(dentry, meant.shape, &meant.path, Znode::default());
@@ -207,7 +213,7 @@ impl Intents {
             Some(Intent::Placeholder { .. } | Intent::Inode(_)) => return Ok(()),
             _ => return Err(Errno::EBUSY),
         };
-        // The kernel may still have the name of an inode that the mount has found deleted.
+        // The kernel may still have the dentry of an inode that the mount has found deleted.
         let Some(found) = view.inodes().find(dentry.parent, dentry.name) else { return Ok(()) };
         let is_gone = found.czxid() < meant.gone_before;
         let is_meant = meant.inode == Some(found.number);
@@ -219,7 +225,8 @@ impl Intents {
         Ok(())
     }
 
-    /// `RENAME`. The source must still be the one that was meant.
+    /// Answers the helper's `RENAME`. Fails with `EBUSY` if the source is no longer the planned
+    /// inode.
     pub(crate) fn rename(
         &self,
         view: &mut KernelView,
@@ -236,7 +243,8 @@ impl Intents {
         let source = view.inodes().find(from.parent, from.name).map(|inode| inode.number);
         match (self.get(view, from), source) {
             (Some(Intent::Placeholder { .. }), _) => {}
-            // After a local change of the name, the kernel would move the entry that it has cached.
+            // After a local change of the source path, the kernel would move the dentry of the
+            // wrong file.
             (Some(Intent::Inode(_)), _) if !view.changes().is_overtaken(&rename.from) => {
                 view.arrive(&rename, (to.parent != OUTSIDE).then_some(to))
             }
@@ -248,8 +256,8 @@ impl Intents {
         Ok(())
     }
 
-    /// `GETATTR` and `SETATTR`, which change nothing. The kernel may take the length from the
-    /// reply, so it must be that of the reported value.
+    /// Answers the helper's `GETATTR` and `SETATTR`, which change nothing. The kernel may take
+    /// `i_size` from the reply, so the length must be that of the replayed value.
     pub(crate) fn attributes(&self, view: &mut KernelView, number: u64) -> Option<Inode> {
         let inode = view.inodes().get(number)?;
         if let Some(Intent::Modify { znode, .. }) =

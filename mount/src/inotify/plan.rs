@@ -63,7 +63,7 @@ impl Place {
     }
 }
 
-/// Returns the places in which the kernel shows a znode to programs.
+/// Returns a znode's name in each accessed inode of its parent directory, such as `d` and `d@dir`.
 fn places(view: &KernelView, znode: &str) -> Vec<Place> {
     let name = path::name(znode);
     let parents = path::parent(znode)
@@ -91,7 +91,7 @@ fn as_reported(announced: &Announced, case: &Case<'_>, steps: Vec<ReplayStep>) -
     }
 }
 
-/// Returns the steps that cause the events of another one, except for `IN_CLOSE_WRITE`.
+/// Returns steps that cause the same inotify events as `step`, except for `IN_CLOSE_WRITE`.
 fn without_close(step: ReplayStep) -> Vec<ReplayStep> {
     let ReplayCommand { directory, name, action } = step.command.clone();
     let place = Place { parent: step.parent, directory, name };
@@ -221,11 +221,12 @@ fn past_name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<Re
     decide(case.past_state(old)).iter().map(command).collect()
 }
 
-/// Returns the steps that report a removal after a program here has created the name again. The
-/// kernel has reported that creation first, so a step that `appears` repeats it.
+/// Returns the steps for a remote `rm f` after a local program has already created `f` again.
+/// Watchers got that `IN_CREATE` too early, so the removal is replayed, and then, with `appears`,
+/// the creation.
 pub(super) fn late_step(view: &KernelView, case: &Case<'_>, appears: bool) -> Vec<ReplayStep> {
     let is_due = view.changes().overtaken_by(case.znode) == Some(LocalChange::Created)
-        // The kernel has reported a name with a suffix under that name only.
+        // A creation with a suffix has its own queued replay for the real name.
         && !(appears && case.later.is_suffixed);
     let step = |place: Place| {
         let held = view.inodes().find(place.parent, &place.name);
@@ -253,7 +254,7 @@ fn old_shape(announced: &Announced, znode: &str, held: Option<&Inode>) -> Shape 
 /// A rename as the policy sees it, with the commands for [`Step::Move`].
 pub(super) struct RenamePlan {
     pub state: State,
-    /// The type of what it moves.
+    /// The type of the renamed file or directory.
     pub shape: Shape,
     pub step: ReplayStep,
     pub look_up_source: ReplayStep,
@@ -327,7 +328,8 @@ pub(super) fn rename(
     RenamePlan { state: State::Renamed { course, target, closes }, shape, step, look_up_source }
 }
 
-/// Returns the steps of [`Step::Refresh`], for the files at a rename's target other than its source.
+/// Returns the steps that report a new value to the watchers of the inodes that a rename has
+/// replaced ([`Step::Refresh`]).
 pub(super) fn refresh(
     inodes: &InodeTable,
     rename: &Rename,
@@ -345,7 +347,7 @@ fn modify_unnamed(file: &Inode) -> ReplayStep {
     place.step(modification(file.shape), Intent::Inode(file.number))
 }
 
-/// Returns the inode of a directory whose entries have a place.
+/// Returns the inode of a directory if it counts as accessed and the helper can reach it by path.
 pub(super) fn revealed(view: &KernelView, directory: &str) -> Option<u64> {
     let is_shown = |it: &&Inode| it.is_accessed && view.inodes().shown_path(it.number).is_some();
     view.pending_renames()
@@ -355,8 +357,8 @@ pub(super) fn revealed(view: &KernelView, directory: &str) -> Option<u64> {
         .map(|it| it.number)
 }
 
-/// Counts a lookup of a directory as for a program. Returns its inode, and the step that gives the
-/// kernel its name.
+/// Counts a lookup of a directory as if a program had made it. Returns the inode, and the step that
+/// gives the kernel its dentry.
 pub(super) fn look_up(
     view: &mut KernelView,
     path: &str,
@@ -372,7 +374,8 @@ pub(super) fn look_up(
 /// Returns the steps that report a new value to the watchers of a file's aliases.
 pub(super) fn modify_aliases(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
     let is_set = case.remote.is_changed || case.remote.compared.is_some();
-    // With a backlog, a rename that deletes its target is replayed as its operations.
+    // With a long queue, a rename that deletes its target is replayed as separate deletions and
+    // creations.
     let is_replaced = |alias: &Inode| {
         case.remote.was_there && case.remote.zxid.is_some_and(|it| alias.is_replaced_since(it))
     };
@@ -383,7 +386,7 @@ pub(super) fn modify_aliases(view: &KernelView, case: &Case<'_>) -> Vec<ReplaySt
 
 /// Returns the step that reports a change to the watchers of an alias, but not of its directory.
 pub(super) fn relay(alias: &Inode, change: Relayed) -> ReplayStep {
-    // A replay may use the plain number meanwhile.
+    // Append the kind of change: a concurrent replay may use the bare inode number as its name.
     let place = Place::outside(format!("{}-{change:?}", alias.number));
     let intent = Intent::Inode(alias.number);
     let action = match change {
@@ -400,8 +403,8 @@ pub(super) fn relay(alias: &Inode, change: Relayed) -> ReplayStep {
     place.step(action, intent)
 }
 
-/// Returns the step that gives watchers of a deleted inode their `IN_DELETE_SELF` although its name
-/// no longer leads to it. Watchers of its directory do not see that step.
+/// Returns the step that sends `IN_DELETE_SELF` for a deleted inode that has lost its dentry.
+/// Watchers of its directory get no event.
 pub(super) fn remove_displaced(number: u64, shape: Shape) -> ReplayStep {
     Place::outside(number.to_string()).step(removal(shape), Intent::Inode(number))
 }

@@ -49,7 +49,7 @@ pub(super) enum State {
     Present { held: Holds, event: NameEvent, change: Change },
     /// The znode exists and events were lost, so it is compared with what was announced.
     Compared { held: Holds, difference: Difference },
-    /// Later changes have deleted the znode, so its events are repeated as they came. With
+    /// Later changes have deleted the znode, so its watch events are replayed as they came. With
     /// `removes`, they begin with a deletion.
     Past { removes: bool, then: Then },
     /// The file `@data` of a directory.
@@ -70,13 +70,14 @@ impl State {
     }
 }
 
-/// Whether the kernel can repeat a rename.
+/// Whether a remote rename can be replayed as a rename(2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Course {
     Clear,
-    /// Programs may know a later state of one of its names, or events were lost.
+    /// Programs may know a later state of the source or the target, or events were lost.
     Overtaken,
-    /// The kernel shows neither of its directories or one of them twice, or has refused it.
+    /// The kernel holds neither parent directory, holds one under two names, or has refused the
+    /// rename.
     Blocked,
 }
 
@@ -85,7 +86,7 @@ pub(super) enum Course {
 pub(super) enum Target {
     NewFile,
     NewDirectory,
-    /// It has set the data of an existing znode.
+    /// The rename has set the data of an existing znode.
     Kept,
 }
 
@@ -93,14 +94,15 @@ pub(super) enum Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Known {
     No,
-    /// It was announced, or a listing may have shown it before its creation was.
+    /// The znode was announced, or a listing may have shown it before its creation was replayed.
     Maybe,
     Yes,
-    /// The kernel holds a znode that is newer than the change. Its deletion has its own event.
+    /// The kernel holds the inode of a later znode at the same path, whose deletion has its own
+    /// watch event.
     Successor,
 }
 
-/// Where the event of a deletion is.
+/// Whether the watch event for an absent znode's deletion has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Deletion {
     Received,
@@ -112,19 +114,20 @@ pub(super) enum Deletion {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Holds {
     Nothing,
-    /// The znode as the file or link that it is.
+    /// An inode of this znode, which is still a file or a symbolic link.
     File,
-    /// The znode as the directory that it is.
+    /// An inode of this znode, which is still a directory.
     Directory,
-    /// The znode with a type that it no longer has.
+    /// An inode of this znode with an outdated file type.
     OtherType,
     OtherZnode,
 }
 
-/// The last thing that has happened to the name.
+/// The last creation or deletion at the path, according to the change being replayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NameEvent {
-    /// Also the creation of a predecessor: the znode has its own event, or was created here.
+    /// No creation or deletion, or only the creation of an earlier znode at the path. The present
+    /// znode then has its own watch event, or was created locally.
     Nothing,
     Created,
     Deleted,
@@ -138,7 +141,7 @@ pub(super) enum NameEvent {
 pub(super) enum Change {
     Nothing,
     Value,
-    /// It was announced as a file, and has become a directory.
+    /// The znode was announced as a file, and has become a directory.
     FirstChild,
 }
 
@@ -152,7 +155,7 @@ pub(super) enum Difference {
     Replaced,
 }
 
-/// How a past change has ended.
+/// What to replay, after any removal, for a znode that later changes have deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Then {
     Nothing,
@@ -174,13 +177,16 @@ pub(super) enum Data {
 pub(super) enum Step {
     Create,
     Modify,
-    /// Removes the name of a deleted znode.
+    /// Removes the dentry of a deleted znode.
     Remove,
-    /// Removes the name of a znode that still exists, so that its open files can commit.
+    /// Removes the dentry of a znode that still exists. The inode stays live, so that its open
+    /// files can commit.
     Hide,
-    /// Reports the removal of a predecessor, and leaves the inode that has its name alone.
+    /// Reports the removal of an earlier znode at the path, and leaves the inode of the present
+    /// directory alone.
     Retire,
-    /// Renames. The other steps of a rename remove its source, and create or modify its target.
+    /// Calls rename(2). In a rename, `Remove` applies to the source, and `Create` and `Modify` to
+    /// the target.
     Move,
     /// Reports a new value only to the watchers of the file that a rename has replaced, if any.
     Refresh,

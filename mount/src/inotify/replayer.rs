@@ -38,7 +38,7 @@ const SURVEYS_MAX: Limit = Limit::new(4, 1);
 /// The time between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// The time for other tasks between two parts of a long one.
+/// The pause between two batches of a large invalidation, which lets other tasks run.
 const SLICE_PAUSE: Duration = Duration::from_millis(1);
 
 /// The maximum number of attempts if the kernel rejects a change.
@@ -47,21 +47,22 @@ const ATTEMPTS_MAX: Limit = Limit::new(20, 2);
 /// The state of a znode, or its absence.
 struct Reading {
     now: Option<Znode>,
-    /// A transaction that it includes.
+    /// `now` is at least as new as this zxid.
     as_of: Zxid,
 }
 
 pub(crate) struct Replayer {
-    /// A replay must not make a filtered watch follow the directory that it reports.
+    /// For requests that follow no directory: replaying a `mkdir` must not subscribe to the new
+    /// directory.
     pub(super) tree: Tree,
-    /// For the directories that programs have accessed.
+    /// For requests that follow their directory, because programs have accessed it.
     pub(super) followed: Tree,
     pub(super) reader: Reader,
     pub(super) cache: Arc<Cache>,
     intents: Mutex<Intents>,
     /// Serializes comparisons.
     comparing: tokio::sync::Mutex<()>,
-    /// Shared by the changes whose commands are being executed.
+    /// Read-locked while a change is being replayed, and write-locked to pause the replays.
     replaying: Arc<RwLock<()>>,
 }
 
@@ -83,12 +84,12 @@ impl Replayer {
         self.replaying.clone().write_owned().await
     }
 
-    /// Lock these after the view.
+    /// Locks the intents of the helper's pending commands. Lock order: the view first.
     pub(crate) fn intents(&self) -> MutexGuard<'_, Intents> {
         self.intents.lock()
     }
 
-    /// Replays changes until it is dropped. The cache must have a kernel.
+    /// Replays changes until the future is dropped. A kernel must be attached to the cache.
     pub(crate) async fn run(self: Arc<Self>) {
         let Some(kernel) = self.cache.kernel() else { return };
         self.cache.lock().want_attribute_events();
@@ -164,7 +165,8 @@ impl Replayer {
             Task::Relay => Box::pin(self.relay(&*kernel)).await,
             Task::Locate(file, moved) => Box::pin(self.locate(&file, moved)).await,
             Task::Reveal(directory) => loop {
-                // A successor must not inherit the pins.
+                // Hold off a take-over: the successor would never release the lookup counts that
+                // pin the directories.
                 let replaying = self.replaying.read().await;
                 if Box::pin(self.reveal(&*kernel, &directory)).await.is_ok() {
                     return;
@@ -189,7 +191,7 @@ impl Replayer {
         }
     }
 
-    /// Returns false if some changes remain for another attempt.
+    /// Replays a batch of changes. Returns false if some must be retried.
     pub(crate) async fn replay(self: &Arc<Self>, kernel: &dyn Kernel, batch: &ReplayBatch) -> bool {
         // Send all requests before waiting for the first reply.
         let ask = |(znode, remote): &(Arc<str>, PendingChange)| {
@@ -226,7 +228,8 @@ impl Replayer {
         true
     }
 
-    /// The state must have been read before, since the events of its changes precede it.
+    /// Collects what is known about a change. The znode must be read first, so that the watch
+    /// events of all changes in `reading` are already queued.
     fn case<'a>(
         &self,
         znode: &'a str,
@@ -278,7 +281,7 @@ impl Replayer {
         let known = self.cache.inodes().at_path(path).next().map(|inode| inode.znode.clone());
         let Some(found) = self.tree.fetch(path, known.as_ref()).await.unless(ErrorCode::NoAuth)?
         else {
-            // An ACL has hidden it since the event, and would at every further attempt.
+            // An ACL has made the znode unreadable since the event, so a retry would fail too.
             return Ok(known.filter(|_| !was_deleted));
         };
         let Some(mut state) = found else { return Ok(None) };
@@ -296,7 +299,8 @@ impl Replayer {
         self.intents().begin(step);
         let result = kernel.replay(step.command.clone()).await;
         self.intents().end(step);
-        // While the kernel keeps this further name of a file, it withholds IN_DELETE_SELF.
+        // Evict the file's extra dentry in `@replay`, or the kernel would withhold
+        // `IN_DELETE_SELF`.
         if let (OUTSIDE, Intent::Inode(number), None)
         | (OUTSIDE, _, Some((OUTSIDE, Intent::Inode(number)))) =
             (step.parent, &step.intent, &step.source)
@@ -319,9 +323,9 @@ impl Replayer {
                     | ReplayAction::CreateFile { .. }
                     | ReplayAction::CreateDirectory
             );
-            // With an old name in its cache, the kernel sends no lookup for the helper.
+            // With a stale dentry, the kernel sends no `LOOKUP` for the helper.
             let may_have_old_name = self.cache.lock().is_expiring(step.parent);
-            // The kernel may have cached the name for a successor.
+            // The kernel may have cached the dentry of a later znode at the same path.
             if is_placeholder && !case.is_past() {
                 kernel.expire_names(step.parent, vec![step.command.name.clone()]).await;
             }
@@ -337,7 +341,8 @@ impl Replayer {
                 Err(_) if self.cache.lock().changes().is_overtaken(znode) => {}
                 // The kernel already has a newer state, or nothing to remove.
                 Err(ReplayError::Refused(_)) if is_placeholder => {}
-                // A program has found the successor since the plan, which changes the state.
+                // Since the plan was made, a program has looked up the new znode at this path. Plan
+                // again.
                 Err(ReplayError::Refused(Errno::EBUSY))
                     if !creates && remote.compared.is_some() && remote.attempts == 0 =>
                 {
@@ -364,12 +369,12 @@ impl Replayer {
         true
     }
 
-    /// Reports a removal if a local creation has overtaken it.
+    /// Replays a remote removal if a local program has recreated the name before the replay.
     async fn remove_late(&self, kernel: &dyn Kernel, case: &Case<'_>) {
         let plan = |appears| plan::late_step(&self.cache.lock(), case, appears);
         let [removal, creation] = [false, true].map(plan);
         if self.execute_late(kernel, removal).await && !self.execute_late(kernel, creation).await {
-            // A program has replaced the file since the plan.
+            // A program has replaced the file since the steps were planned, so plan again.
             self.execute_late(kernel, plan(true)).await;
         }
     }
@@ -384,16 +389,17 @@ impl Replayer {
         true
     }
 
-    /// Replays a change for the inodes that the znode's name does not lead to.
+    /// Replays a change for a znode's aliases, and for deleted inodes that have lost their dentry.
     async fn replay_unnamed(&self, kernel: &dyn Kernel, case: &Case<'_>) {
         let Case { znode, remote, .. } = case;
         let were_events_lost = self.cache.lock().announced().missed_of(znode).is_some();
         let steps = plan::modify_aliases(&self.cache.lock(), case);
         for step in &steps {
-            // The kernel forgets most of these inodes meanwhile.
+            // Failures are normal: the kernel evicts most aliases before the helper reaches them.
             let _ = self.execute(kernel, step).await;
         }
-        // No step has reached the inodes without a name, nor those below a lost directory.
+        // The replay so far has missed inodes without a dentry, and those below a directory that
+        // was deleted in an outage.
         let deleted = remote.zxid.filter(|_| remote.last == Some(ZnodeChangeKind::Deleted));
         if remote.was_there || were_events_lost {
             let before = deleted.filter(|_| !were_events_lost).unwrap_or(case.gone_before());
@@ -422,7 +428,8 @@ impl Replayer {
         }
     }
 
-    /// Removes the deleted inodes at a path that a lookup or a successor has overtaken.
+    /// Sends `IN_DELETE_SELF` for the deleted inodes at a path that lost their dentry before the
+    /// replay, for example to a new file.
     async fn remove_displaced(&self, kernel: &dyn Kernel, znode: &str) {
         let displaced = self.cache.lock().take_displaced(znode);
         for (number, shape) in displaced {
@@ -430,8 +437,8 @@ impl Replayer {
         }
     }
 
-    /// Executes a step that the kernel refuses while a local change of its file or directory is
-    /// pending.
+    /// Executes a step. Retries if the helper has died, or on `ESTALE`, which means that a local
+    /// change of the file or directory is pending.
     async fn execute_with_retries(&self, kernel: &dyn Kernel, step: &ReplayStep) {
         for _ in 0..ATTEMPTS_MAX.get() {
             match self.execute(kernel, step).await {

@@ -24,11 +24,12 @@ use crate::system::{receive, send};
 /// The time to wait before restarting the helper.
 const RESTART_PAUSE: Duration = Duration::from_millis(100);
 
-/// How often a helper may die during the check. A filter of system calls kills it every time.
+/// How often the helper may die during the self-test at the start. A seccomp filter kills it every
+/// time.
 const CHECKS_MAX: u32 = 5;
 
-/// After how many missing pulses a helper is reported, and replaced. They are counted rather than
-/// timed, so a pause of the whole machine counts once.
+/// After how many missed heartbeats the helper is reported as hung, and after how many it is
+/// replaced. They are counted rather than timed, so a pause of the whole machine counts once.
 const SILENCE_REPORTED: u32 = 4;
 const SILENCE_MAX: u32 = 10;
 
@@ -59,7 +60,8 @@ pub struct ReplayHelper {
     device: OnceLock<(u32, u32)>,
     orders: mpsc::Sender<Order>,
     defect: OnceLock<EventsDefect>,
-    /// The first directory that no mount has led the helper to, until one does.
+    /// The first directory that the helper could not reach through any mount. Cleared once it is
+    /// reachable again.
     unreachable: Mutex<Option<String>>,
 }
 
@@ -129,14 +131,15 @@ impl ReplayHelper {
         }
         let defect = match result {
             Ok(()) if lacks_fowner => EventsDefect::NoFowner,
-            // ENODEV: it was unmounted meanwhile.
+            // `ENODEV`: the file system was unmounted meanwhile.
             Ok(()) | Err(ReplayError::Refused(Errno::ENODEV) | ReplayError::Stopped) => return,
             Err(error) => EventsDefect::Helper(error),
         };
         let _ = self.defect.set(defect);
     }
 
-    /// Returns what [`ReplayHelper::check`] or a later command has found.
+    /// Returns why inotify events are missing or late, as found by [`ReplayHelper::check`] or
+    /// since.
     pub(crate) fn defect(&self) -> Option<EventsDefect> {
         let unmounted = self.unreachable.lock().is_some().then_some(EventsDefect::Unmounted);
         let is_silent = self.shared.missed_pulses.load(Ordering::Relaxed) >= SILENCE_REPORTED;
@@ -144,8 +147,8 @@ impl ReplayHelper {
     }
 
     /// Executes a command in the helper, and returns the result of its system call. If the helper
-    /// cannot work, only removals and renames fail, since the kernel must then drop their names by
-    /// other means.
+    /// cannot work, only removals and renames fail, so that the caller invalidates their dentries
+    /// instead.
     pub async fn perform(&self, command: ReplayCommand) -> Result<(), ReplayError> {
         let unperformed = match command.action {
             ReplayAction::Unlink
@@ -184,7 +187,8 @@ impl ReplayHelper {
         }
         self.orders.send((number, device, command)).map_err(|_| ReplayError::Stopped)?;
         match receiver.await {
-            // EXDEV: another mount hides the place. A failure would drop its name, and that mount.
+            // `EXDEV`: another mount covers the path. After a failure the caller would invalidate
+            // the dentry, which detaches that mount.
             Ok(0 | libc::EXDEV) => Ok(()),
             Ok(errno) => Err(ReplayError::Refused(Errno::from_raw(errno))),
             Err(_) if self.shared.is_stopped.load(Ordering::Acquire) => Err(ReplayError::Stopped),
@@ -248,8 +252,9 @@ impl SharedHelper {
         Ok((process, replies))
     }
 
-    /// Waits for output of the helper, and kills a silent one. Its threads stay known until its
-    /// output ends: their pending calls must not pass for those of a program.
+    /// Waits for output of the helper, and kills it if its heartbeats stop. Its thread IDs stay
+    /// registered until its output ends, so that their pending requests are not mistaken for a
+    /// program's.
     fn wait_for_output(&self, process: &mut Child, replies: &BufReader<ChildStdout>) {
         let mut output = [PollFd::new(replies.get_ref().as_fd(), PollFlags::POLLIN)];
         let timeout = PollTimeout::try_from(PULSE).unwrap_or(PollTimeout::MAX);
@@ -264,7 +269,7 @@ impl SharedHelper {
         self.missed_pulses.store(0, Ordering::Relaxed);
     }
 
-    /// Passes answers on until the helper closes its output, which it does by dying.
+    /// Passes the helper's replies to the waiting tasks until the helper exits.
     fn serve(&self, mut process: Child, mut replies: BufReader<ChildStdout>) {
         loop {
             self.wait_for_output(&mut process, &replies);

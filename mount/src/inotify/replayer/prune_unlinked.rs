@@ -1,8 +1,9 @@
-//! Makes the kernel forget removed files. Recent kernels withhold `IN_DELETE_SELF` while they cache
-//! another name of the file, such as `lock@eph` after `rm lock`.
+//! Makes the kernel evict removed files. Recent kernels withhold `IN_DELETE_SELF` while they cache
+//! another dentry of the file, such as `lock@eph` after `rm lock`.
 //!
-//! Pruning skips a name that a program uses, and no request tells when that use ends: `RELEASE` comes
-//! before, and `O_PATH` has none. Dropping the name could hit a successor. So the pruning is repeated.
+//! Pruning skips a dentry that a program uses, and no request tells when that use ends: `RELEASE`
+//! comes too early, and `O_PATH` has none. Invalidating the dentry could drop a new file of the
+//! same name. So the pruning is retried.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::cache::inode_table::InodeTable;
 use crate::kernel::Kernel;
 use crate::tree::Tree;
 
-/// By then the kernel has forgotten most files on its own.
+/// The delay before the first pruning, within which the kernel evicts most removed files on its
+/// own.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
@@ -23,9 +25,9 @@ fn lingers(inodes: &InodeTable, number: u64) -> bool {
         && !inodes.is_retired(number)
 }
 
-/// Prunes removed files until it is dropped.
+/// Prunes removed files until the future is dropped.
 pub(super) async fn prune(kernel: &dyn Kernel, cache: &Cache, tree: &Tree) {
-    // A take-over may have brought some.
+    // After a take-over, the inode table may already contain removed files.
     let mut files: BTreeSet<u64> =
         cache.inodes().iter().filter(|it| !it.is_live()).map(|it| it.number).collect();
     let mut pause = PAUSE_MIN;

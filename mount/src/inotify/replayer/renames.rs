@@ -1,4 +1,4 @@
-//! Replays a rename, after showing the kernel the way to its target.
+//! Replays a remote rename, after looking up the directories that lead to its target.
 
 use nix::errno::Errno;
 use znodefs::client::Operations;
@@ -18,20 +18,21 @@ use crate::inotify::policy::{Step, decide};
 use crate::kernel::{Kernel, ReplayError};
 use crate::options::limit::Limit;
 
-/// How often a rename is planned. A sweep or a lookup of the old name meanwhile makes the kernel
-/// forget the inode that the plan names.
+/// The maximum number of plans for one rename. A concurrent sweep or lookup of the old name can
+/// evict the inode that a plan relies on.
 const PLANS_MAX: Limit = Limit::new(4, 2);
 
 /// Directories that stay in the inode table until this is dropped. No program uses the target of a
 /// rename yet, so the kernel may forget it at any time, and the helper must still find it.
 pub(super) struct Pins<'a> {
     replayer: &'a Replayer,
-    /// Each has one lookup that the kernel does not know.
+    /// The pinned inodes. The lookup count of each is one higher than the kernel's.
     inodes: Vec<u64>,
 }
 
 impl Pins<'_> {
-    /// Adds a directory if its entries have a place, and returns whether they have.
+    /// Pins a directory if it counts as accessed and the helper can reach it. Returns whether that
+    /// is so.
     fn add_revealed(&mut self, directory: &str) -> bool {
         let view = &mut self.replayer.cache.lock();
         let inode = plan::revealed(view, directory).and_then(|it| view.look_up_again(it));
@@ -98,7 +99,7 @@ impl Replayer {
         }
         let nameless = self.cache.lock().pending_renames().nameless_directories(&rename.to);
         for directory in nameless {
-            // After an outage, the next lookup of a program gives it its name.
+            // If an outage makes this fail, a program's next lookup gives the directory its dentry.
             let _ = self.reveal(kernel, &directory).await;
         }
         true
@@ -115,7 +116,8 @@ impl Replayer {
         let steps = {
             let view = &mut self.cache.lock();
             view.advance(ReplayProgress::Replaced(&rename.to, rename.zxid));
-            // The kernel takes the length from the reply to the helper.
+            // Update the target's inodes first: the kernel takes `i_size` from the reply to the
+            // helper.
             let is_older = |it: &&Inode| {
                 rename.keeps_target && target.now.is_some_and(|now| it.czxid() == now.stat.czxid)
             };
@@ -130,7 +132,8 @@ impl Replayer {
         }
     }
 
-    /// Executes [`Step::Move`]. Succeeds if the kernel has reported it.
+    /// Lets the helper call rename(2) ([`Step::Move`]). Success means that the kernel has sent the
+    /// inotify events.
     async fn rename(
         &self,
         kernel: &dyn Kernel,
@@ -140,8 +143,8 @@ impl Replayer {
     ) -> std::result::Result<(), ReplayError> {
         let mut result = Err(ReplayError::Lost);
         for attempt in 0..ATTEMPTS_MAX.get() {
-            // The helper must be told that the target is absent, and the source must not be cached
-            // under its name.
+            // Expire both dentries, so that the helper's lookups reach the mount: they must find
+            // the source, and no target.
             for (dentry, _) in plan.step.intents().filter(|(dentry, _)| dentry.parent != OUTSIDE) {
                 kernel.expire_names(dentry.parent, vec![dentry.name.into()]).await;
             }
@@ -149,7 +152,8 @@ impl Replayer {
             if result != Err(ReplayError::Refused(Errno::ESTALE)) || !plan.shape.is_directory() {
                 break;
             }
-            // A lookup has moved the directory's entry, and rename(2) cannot take it back.
+            // A program's lookup has already moved the directory's dentry to the target. A plain
+            // lookup of the source can move it back, which rename(2) cannot.
             self.tree.sleep(RETRY_PAUSE * u32::from(attempt > 0)).await;
             let _ = self.execute(kernel, &plan.look_up_source).await;
         }
@@ -179,7 +183,8 @@ impl Replayer {
             let step = found.and_then(|found| plan::look_up(&mut self.cache.lock(), path, found));
             let Some((number, step)) = step else { break };
             pins.inodes.push(number);
-            // If the kernel does not get it, it asks again on its way to the next name.
+            // A failure is harmless: the kernel looks the directory up again when it resolves a
+            // path below it.
             let _ = self.execute(kernel, &step).await;
         }
         Ok(pins)
@@ -188,7 +193,7 @@ impl Replayer {
     /// Makes a filtered watch follow the directory into which a file has moved.
     pub(super) async fn locate(&self, file: &str, moved: Zxid) {
         let service = self.tree.service();
-        // After a failure, the comparison finds the file.
+        // If the connection is lost, the next comparison finds the file's changes.
         if service.is_filtered()
             && let Ok(found) = self.followed.probe(file).await
         {
