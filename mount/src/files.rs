@@ -40,7 +40,8 @@ pub struct FileHandle {
     state: Mutex<OpenFile>,
     /// Serializes commits.
     pub(crate) committing: tokio::sync::Mutex<()>,
-    /// The numbers of its last change and its last truncation to zero among those of the mount.
+    /// The sequence numbers of this handle's last change and of its last truncation to zero. All
+    /// handles share one counter, which orders their commits.
     changed: AtomicU64,
     emptied: AtomicU64,
     /// The session that owned the znode when it was opened, if it was ephemeral.
@@ -49,9 +50,10 @@ pub struct FileHandle {
     fences: Mutex<Fences>,
     times: Mutex<Option<PendingTimes>>,
     is_limit_logged: AtomicBool,
-    /// The reason of the last loss of its data that was logged.
+    /// The reason that was last logged for dropping this handle's buffered data.
     logged_loss: Mutex<String>,
-    /// Whether it was opened as `NAME@eph` or the like, under which the kernel reports its changes.
+    /// Whether the file was opened with a suffix, such as `NAME@eph`. The kernel's inotify events
+    /// then carry that name instead of the znode's.
     has_other_name: AtomicBool,
 }
 
@@ -74,7 +76,7 @@ impl FileHandle {
         }
     }
 
-    /// Locks the state. Never hold it across an await.
+    /// Locks the state. Never hold the guard across an await.
     pub(crate) fn state(&self) -> MutexGuard<'_, OpenFile> {
         self.state.lock()
     }
@@ -83,22 +85,23 @@ impl FileHandle {
         self.lock.lock()
     }
 
-    /// Lock it after the state.
+    /// Locks the fences of the buffered changes. Lock order: `state`, then `fences`.
     pub(crate) fn fences(&self) -> MutexGuard<'_, Fences> {
         self.fences.lock()
     }
 
-    /// Returns the number of the last change; 0 before the first one.
+    /// Returns the mount-wide sequence number of this handle's last write or truncation, or 0.
     pub(crate) fn last_change(&self) -> u64 {
         self.changed.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the last truncation to zero came before the last change of another file.
+    /// Returns whether this handle's last truncation to zero, if any, came before the last change
+    /// through `other`.
     fn was_emptied_before(&self, other: &FileHandle) -> bool {
         self.emptied.load(Ordering::Relaxed) < other.last_change()
     }
 
-    /// Returns the times that its next commit stores.
+    /// Returns the mtime and atime that a program has set, and that the next commit will store.
     pub(crate) fn times(&self) -> Option<PendingTimes> {
         *self.times.lock()
     }
@@ -107,7 +110,7 @@ impl FileHandle {
         *self.times.lock() = times;
     }
 
-    /// Records a change that replaces the modification time.
+    /// Drops the mtime that waits for the next commit, because a later change replaces it.
     pub(crate) fn outdate_times(&self) {
         if let Some(times) = &mut *self.times.lock() {
             times.modified = None;
@@ -118,14 +121,15 @@ impl FileHandle {
         self.committing.try_lock().is_err()
     }
 
-    /// Returns whether it has changes, or a pending commit that gives them back if it fails.
+    /// Returns whether the handle has buffered changes, or a commit in flight, whose changes may
+    /// return to the buffer if it fails.
     pub(crate) fn has_uncommitted(&self) -> bool {
-        // While this is locked, no commit can take or return them.
+        // While the state is locked, no commit can take changes from the buffer or put them back.
         let state = self.state();
         state.is_changed() || self.is_committing()
     }
 
-    /// Returns whether an interim commit, or the one after it, is pending.
+    /// Returns whether a commit is in flight for a file that has begun to make interim commits.
     fn is_streaming(&self) -> bool {
         self.state().stream.is_interim && self.is_committing()
     }
@@ -134,7 +138,8 @@ impl FileHandle {
         self.has_other_name.store(true, Ordering::Relaxed);
     }
 
-    /// Returns true only the first time, so that a loop of writes fills no log.
+    /// Returns whether to log that a write exceeds the size limit: only once for each handle, so
+    /// that a loop of writes does not flood the log.
     pub(crate) fn logs_limit(&self) -> bool {
         !self.is_limit_logged.swap(true, Ordering::Relaxed)
     }
@@ -147,19 +152,21 @@ impl FileHandle {
         )
     }
 
-    /// Returns whether its lock or its znode ends with the session.
+    /// Returns whether the handle has a file lock or an ephemeral znode, which end with the
+    /// session.
     fn needs_session(&self) -> bool {
         self.owner.is_some() || self.lock_mark().is_some()
     }
 
-    /// Also fails if the file's ephemeral znode has ended with its session.
+    /// Fails with `ESTALE` if the handle's file lock was lost, or if its ephemeral znode has ended
+    /// with an earlier session.
     pub(crate) fn check_session(&self, session: SessionId) -> Result<()> {
         self.check_lock(session)?;
         require(self.owner.is_none_or(|owner| owner == session), Errno::ESTALE)
     }
 }
 
-/// The lock that was acquired through an open file, and has not been given back.
+/// The file lock that was acquired through a file handle, and has not been unlocked.
 #[derive(Clone, Debug)]
 pub(crate) struct LockMark {
     pub fence: Arc<Fence>,

@@ -6,9 +6,9 @@ use crate::formats::{convert, v1};
 /// Changes to a value, recorded independently of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
-    /// The maximum length to keep of the value; `None` keeps all.
+    /// How many bytes of the old value survive the truncations; `None` keeps all.
     keep: Option<usize>,
-    /// The minimum length. The value is padded with zeros.
+    /// The length that the last truncation has set. A shorter value is padded with zeros.
     length_min: usize,
     /// The written ranges, sorted and not adjacent.
     extents: Vec<Extent>,
@@ -61,7 +61,7 @@ impl Changes {
         self.keep != Some(0)
     }
 
-    /// Writes bytes at an offset. Must not follow [`Changes::append`].
+    /// Writes bytes at an offset. Must not be called after [`Changes::append`].
     pub(crate) fn write(&mut self, offset: usize, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
@@ -120,7 +120,7 @@ impl Changes {
         self.appended.drain(..length.min(self.appended.len()));
     }
 
-    /// Sets the length. Must not follow [`Changes::append`].
+    /// Sets the length. Must not be called after [`Changes::append`].
     pub(crate) fn truncate(&mut self, length: usize) {
         self.keep = Some(self.keep.map_or(length, |keep| keep.min(length)));
         self.length_min = length;
@@ -130,7 +130,7 @@ impl Changes {
         });
     }
 
-    /// Adds changes that were made after these.
+    /// Applies `later` on top of the recorded changes.
     pub(crate) fn extend(&mut self, later: &Changes) {
         if let Some(keep) = later.keep {
             self.truncate(keep);
@@ -140,7 +140,7 @@ impl Changes {
         self.append(&later.appended);
     }
 
-    /// Returns whether the first byte was written.
+    /// Returns whether the changes include a write at offset 0.
     pub(crate) fn writes_start(&self) -> bool {
         self.extents.first().is_some_and(|extent| extent.start == 0)
     }

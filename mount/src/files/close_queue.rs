@@ -1,8 +1,9 @@
-//! The closes of a `hard` mount that have data to commit, or a lock to end after that, in the order of
-//! their arrival. No I/O: each close runs in the task of its request when it is not blocked.
+//! The closes of a `hard` mount that have data to commit, or a lock to end after that, in the order
+//! of their arrival. No I/O: each close runs in the task of its request when it is not blocked.
 //!
-//! While a server answers, closes run concurrently. One that meets an outage is *kept*, and precedes
-//! all later closes and changes. Its file stays open and its locks stay held until then.
+//! While a server is reachable, closes run concurrently. A close that runs into an outage is
+//! *kept*: all later closes and changes wait for it. Its file stays open and its locks stay held
+//! until it has committed.
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ pub(crate) struct Close {
     pub flush: Option<(Caller, LockKey)>,
 }
 
-/// Orders a call among the closes.
+/// The position of a request in the order of arrival, relative to the queued closes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket(u64);
 
@@ -34,7 +35,7 @@ struct Entry {
     /// Whether close(2) has returned, so that the program assumes the file is written.
     has_returned: bool,
     is_kept: bool,
-    /// False in a take-over, until its request has come again.
+    /// Whether a task serves this close. False during a take-over, until the request is resumed.
     has_task: bool,
 }
 
@@ -47,13 +48,13 @@ struct State {
 #[derive(Default)]
 pub(crate) struct CloseQueue {
     state: Mutex<State>,
-    /// A close has ended.
+    /// Notified whenever a close leaves the queue.
     pub advanced: Notify,
-    /// The session of the last call that has had a quorum.
+    /// The session in which a request last found the servers with a quorum.
     pub session: Mutex<SessionId>,
 }
 
-/// A close leaves the queue when this is dropped.
+/// A place in the queue of closes. Dropping this value removes the close from the queue.
 pub(crate) struct QueuedClose<'a> {
     queue: &'a CloseQueue,
     ticket: Ticket,
@@ -62,8 +63,9 @@ pub(crate) struct QueuedClose<'a> {
 impl CloseQueue {
     pub(crate) fn push(&self, close: Close, file: Arc<FileHandle>) -> QueuedClose<'_> {
         let has_returned = close.flush.is_none();
-        // The kernel holds further `RELEASE` requests back while 64 have no reply. Those are older
-        // than the calls that wait.
+        // The kernel delays further `RELEASE` requests while 64 have no reply. So a `RELEASE` that
+        // arrives now may be older than the calls that wait for the outage to end, and must precede
+        // them.
         let is_kept = has_returned && file.has_uncommitted() && self.has_kept();
         let mut state = self.state.lock();
         let ticket = state.next;
@@ -105,7 +107,7 @@ impl CloseQueue {
         self.state.lock().entries.iter().filter(|it| std::ptr::eq(&*it.file, file)).count()
     }
 
-    /// Returns whether no program has a file open any more.
+    /// Returns whether the `RELEASE` of a handle is queued, so that no program has it open.
     pub(crate) fn is_released(&self, file: &FileHandle) -> bool {
         self.any(|it| it.close.flush.is_none() && std::ptr::eq(&*it.file, file))
     }
@@ -121,7 +123,8 @@ impl CloseQueue {
         })
     }
 
-    /// Returns each `FLUSH` that has had its reply, so that the kernel does not send it again.
+    /// Returns the queued `FLUSH` requests that already have their reply, with their handles. The
+    /// kernel will not send them again after a take-over.
     pub(crate) fn answered_flushes(&self) -> Vec<((Caller, LockKey), u64)> {
         let state = self.state.lock();
         let answered = state.entries.iter().filter(|it| it.has_returned);
@@ -168,20 +171,22 @@ impl QueuedClose<'_> {
         self.queue.any(|it| it.ticket < self.ticket && precedes(it))
     }
 
-    /// Marks this close and all earlier ones as kept through an outage.
+    /// Marks this close and all earlier ones as delayed by an outage, so that later closes and
+    /// changes wait for them.
     pub(crate) fn keep(&self) {
         let mut state = self.queue.state.lock();
         let earlier = state.entries.iter_mut().filter(|it| it.ticket <= self.ticket);
         earlier.for_each(|it| it.is_kept = true);
     }
 
-    /// Records that the caller has gone on without the result.
+    /// Records that close(2) has returned before its commit, which continues in the background.
     pub(crate) fn detach(&self) {
         self.with(|it| it.has_returned = true);
         self.keep();
     }
 
-    /// Keeps the position for a request that will come again.
+    /// Leaves the close in the queue without a task, until its request is resumed after a
+    /// take-over.
     pub(crate) fn suspend(self) {
         self.with(|it| it.has_task = false);
         std::mem::forget(self);

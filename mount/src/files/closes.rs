@@ -1,11 +1,12 @@
-//! Finds out what a close(2) by the opener means. The kernel sends the same `FLUSH` for each of these:
+//! Finds out whether a close(2) by the process that has opened a file completes the file. The
+//! kernel sends the same `FLUSH` in all of these cases:
 //!
 //! | script | the close | commits |
 //! |---|---|---|
 //! | `exec 3> f; echo a >&3` | ends `>&3` | yes |
 //! | `{ echo a; echo b >&2; echo c; } > f` | moves standard output aside for `>&2` | no |
 //! | the same | ends the block | yes |
-//! | `command > f` in fish | follows the start of the command | no |
+//! | `command > f` in fish | comes after the start of the command | no |
 
 use super::FileHandle;
 use super::commit::{CommitContext, Committer};
@@ -14,15 +15,15 @@ use crate::caller::output::WrittenFile;
 use crate::caller::processes::Opening;
 use crate::caller::{Caller, exists};
 
-/// How the opener uses a writable file.
+/// How the process that has opened a file for writing uses it, which decides when a close commits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Usage {
     #[default]
     Unknown,
-    /// It has written the file. Each close commits, without a look at `/proc`.
+    /// The opener writes the file itself. Each of its closes commits, without reading `/proc`.
     Direct,
-    /// Before writing, it has had the file only as standard output or error. Only its last close
-    /// commits.
+    /// A shell's `> f`: before the first write, the opener had the file only as standard output or
+    /// error. Only the opener's last close commits.
     Redirection {
         /// The thread that has written last.
         writer: Option<u32>,
@@ -32,11 +33,11 @@ pub(crate) enum Usage {
 /// What remains of an open file in the process that closes a descriptor of it.
 #[derive(Default)]
 enum Remains {
-    /// Other descriptors, or `/proc` does not tell.
+    /// The process has other descriptors of the file, or `/proc` does not tell.
     #[default]
     Descriptors,
     Output,
-    /// Nothing, but it is the output of this child.
+    /// The process has no descriptor left, but the file is the output of the child with this PID.
     Child(u32),
     Nothing,
 }
@@ -57,7 +58,8 @@ impl Remains {
         if file.is_open_in(caller) {
             return Remains::Descriptors;
         }
-        // ksh leaves `a | b > f` to its child. `{ date; daemon & } > f` is complete.
+        // In `a | b > f`, ksh closes `f` while its child still writes, so the commit waits for the
+        // child. In `{ date; daemon & } > f` the last writer has exited, and the file is complete.
         let is_complete = writer.is_some_and(|it| it == caller.thread || !exists(it));
         (!is_complete).then(|| file.find_child()).flatten().map_or(Remains::Nothing, Remains::Child)
     }
@@ -75,7 +77,8 @@ impl FileHandle {
 }
 
 impl Committer {
-    /// Determines what kind of close a caller makes, with `/proc` only if that matters.
+    /// Returns the commit trigger for a `FLUSH`, which says whether this is the caller's last
+    /// descriptor of the file. Reads `/proc` only if that matters.
     pub(crate) async fn close_of<'a>(
         &self,
         caller: Caller,
@@ -86,10 +89,12 @@ impl Committer {
             thread: caller.thread,
             named: Some(file),
         };
-        // The commands of a script do not wait for the timer of its log.
+        // After `exec >> log`, each command closes the inherited descriptor. Such a close does not
+        // wait for an interim commit in flight.
         let is_inherited = file.state().stream.is_interim && close(true).decide(file).is_none();
         if !is_inherited && !file.state().is_changed() {
-            // Another process may have started the commit, which leaves the changes if it fails.
+            // Wait for a commit that another process may have started: if it fails, its changes
+            // return to the buffer, and this close must commit them.
             drop(file.committing.lock().await);
         }
         let (usage, mode, opener, has_data) = {

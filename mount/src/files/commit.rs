@@ -33,10 +33,10 @@ use crate::locks::Locks;
 use crate::metadata::permission::ProvedIdentities;
 use crate::tree::{Content, Target, Tree, next_version};
 
-/// How often an operation is repeated in a new session.
+/// How often a read or a commit is retried in a new session after the session has expired.
 pub(crate) const EXPIRIES_MAX: u32 = 3;
 
-/// A trigger with the system call that causes it.
+/// The reason for a commit, with the thread and the file handle of the system call that causes it.
 #[derive(Clone, Copy)]
 pub(crate) struct CommitContext<'a> {
     pub trigger: Trigger,
@@ -59,13 +59,14 @@ impl CommitContext<'_> {
     }
 }
 
-/// What a commit tells other mounts.
+/// Whether a commit completes the file, so that other mounts raise `IN_CLOSE_WRITE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CommitKind {
-    /// The file stays open.
+    /// The file stays open, and other mounts report no close.
     Interim,
     Complete,
-    /// The interim value was complete. A failure only costs their watchers an event.
+    /// Sets an unchanged value again, so that other mounts report the close. A failure loses no
+    /// data, only that inotify event.
     Completion,
 }
 
@@ -74,13 +75,14 @@ pub(crate) struct Committer {
     pub(super) cache: Arc<Cache>,
     pub(super) files: Arc<OpenFiles>,
     pub(super) locks: Arc<Locks>,
-    /// The files that were changed under a lock, also closed ones until their last commit.
+    /// The handles that were written under a lock, including closed ones until their last commit.
     pub(super) fenced: Mutex<Vec<Weak<FileHandle>>>,
     pub timer: CommitTimer,
     pub closes: CloseQueue,
     identities: ProvedIdentities,
     stores_metadata: bool,
-    /// Shared by renames and removals from their request until the inodes show their result.
+    /// Read-locked by each local rename and removal until the inode table shows its result. A
+    /// commit that gets `NoNode` takes the write lock to wait for them.
     renaming: RwLock<()>,
     pub(super) changes: AtomicU64,
     commits: AtomicU64,
@@ -119,7 +121,8 @@ impl Committer {
         self.commits.load(Ordering::Relaxed)
     }
 
-    /// Describes expensive logs and lost data, for `@status/problems`.
+    /// Describes files with costly appends and recent losses of buffered data, for
+    /// `@status/problems`.
     pub(crate) fn problems(&self) -> Vec<String> {
         let now = self.tree.now();
         let logs = self.rewrites.lock();
@@ -127,7 +130,8 @@ impl Committer {
         logs.chain(self.losses.lock().problems(now)).collect()
     }
 
-    /// Numbers a change of an open file, which `empties` it if it is a truncation to zero.
+    /// Gives a write or truncation its mount-wide sequence number, which orders the commits.
+    /// `empties` is true for a truncation to zero.
     pub(crate) fn number_change(&self, file: &FileHandle, empties: bool) {
         let number = self.changes.fetch_add(1, Ordering::Relaxed) + 1;
         file.changed.store(number, Ordering::Relaxed);
@@ -137,14 +141,14 @@ impl Committer {
         }
     }
 
-    /// Makes commits that miss their znode, and replays of later renames, wait until the guards are
-    /// dropped.
+    /// Begins a local rename or removal. Until the results are dropped, commits that get `NoNode`
+    /// wait, and so do replays of later remote renames.
     pub(crate) async fn begin_rename(&self) -> (RwLockReadGuard<'_, ()>, Arrival<'_>) {
         (self.renaming.read().await, self.cache.begin_arrival())
     }
 
-    /// Commits those of the files that the policy selects, in the order of their changes. Returns
-    /// the first error that is not only the writer's.
+    /// Commits those of `files` that the policy selects, in the order of their changes. Returns the
+    /// first error that the policy assigns to the calling program.
     pub(crate) async fn commit(
         &self,
         context: CommitContext<'_>,
@@ -158,18 +162,19 @@ impl Committer {
         result
     }
 
-    /// Like [`Committer::commit`] for the file through which a call of an unknown thread was made.
+    /// Commits one handle if the policy selects it, for a call that was made through that handle by
+    /// an unknown thread.
     pub(crate) async fn commit_named(&self, trigger: Trigger, file: &FileHandle) -> Result<()> {
         self.commit_one(CommitContext { trigger, thread: 0, named: Some(file) }, file).await
     }
 
     async fn commit_one(&self, context: CommitContext<'_>, file: &FileHandle) -> Result<()> {
         if file.times().is_some() && context.trigger != Trigger::Open {
-            // A new file without data has times to commit.
+            // `cp -p` of an empty file: there is no data to commit, but the times must be stored.
             Box::pin(self.finish_empty(file)).await;
         }
         let Some(recipient) = context.decide(file) else { return Ok(()) };
-        // Boxed, since most calls commit nothing and should not carry its state.
+        // Boxed, since most calls commit nothing and should not pay for the size of this future.
         match Box::pin(self.commit_in_order(file, context.trigger, recipient)).await {
             Err(_) if recipient == ErrorRecipient::Writer => Ok(()),
             Err(failure)
@@ -191,14 +196,16 @@ impl Committer {
         for other in self.files.of(file.inode) {
             let is_earlier = other.was_emptied_before(file) && file.state().is_modifying();
             if let Some(recipient) = context.decide(&other).filter(|_| is_earlier) {
-                // Its own close reports the error.
+                // After a failure the other handle keeps its changes, and its own close reports the
+                // error.
                 let _ = self.commit_alone(&other, context.trigger, recipient).await;
             }
         }
         self.commit_alone(file, trigger, recipient).await
     }
 
-    /// Takes the changes that a trigger commits. It must be the file's turn.
+    /// Takes the changes that a trigger commits out of the buffer. The caller holds
+    /// `file.committing`.
     fn begin(&self, file: &FileHandle, trigger: Trigger) -> Option<(Commit, CommitKind)> {
         if let Trigger::Timer | Trigger::OtherUse = trigger {
             if !self.is_open(file) {
@@ -240,7 +247,7 @@ impl Committer {
                 |path: &str| Failure::explained(Errno::ESTALE, path, "the file no longer exists");
             let inode = match self.cache.inode(file.inode) {
                 Ok(inode) if inode.is_live() => inode,
-                // The file was removed here and remains usable without a name.
+                // The file was unlinked through this mount, and stays usable in memory.
                 Ok(inode) if inode.lifecycle.is_unlinked() => {
                     self.commit_removed(file, &inode, pending);
                     return Ok(());
@@ -271,14 +278,16 @@ impl Committer {
                         None => return Ok(()),
                     }
                 }
-                // The timer tries again, after it has found out what has happened.
+                // An interim commit is not retried here: the timer first finds out whether it was
+                // applied.
                 Err(Failure::Server(Error::SessionExpired))
                     if expiries < EXPIRIES_MAX && stage != CommitKind::Interim =>
                 {
                     expiries += 1
                 }
                 Err(failure) if failure.code() == Some(ErrorCode::NoNode) => {
-                    // The task of a rename may not have seen its earlier reply yet.
+                    // A local rename may have moved the znode, and not yet have updated the inode
+                    // table.
                     drop(self.renaming.write().await);
                     let mut view = self.cache.lock();
                     view.move_late_inodes(&inode.path);
@@ -307,7 +316,8 @@ impl Committer {
         let keeps = matches!(recipient, ErrorRecipient::Writer | ErrorRecipient::Both)
             || failure.errno() == Errno::ETIMEDOUT;
         let changes = pending.into_changes();
-        // The truncation of `exec 9> lock` is void once the lock or the file is gone.
+        // `exec 9> lock` buffers only a truncation. Dropping that is no loss of data once the lock
+        // or the file is gone.
         let is_void = !changes.has_data() && failure.errno() == Errno::ESTALE;
         if !keeps && !is_void && stage != CommitKind::Completion {
             self.report_loss(file, &failure);
@@ -316,7 +326,8 @@ impl Committer {
         if stage == CommitKind::Completion { Ok(()) } else { Err(failure) }
     }
 
-    /// Ends a commit. Returns its completion if other mounts take it for an interim one.
+    /// Ends a successful commit. If a leftover mark in the ACL makes other mounts mistake the final
+    /// value for an interim one, returns a further commit that makes them report the close.
     async fn conclude(
         &self,
         file: &FileHandle,
@@ -331,12 +342,15 @@ impl Committer {
         is_due.then(|| file.state().begin_completion())?
     }
 
-    /// Cleans up after a commit, and reports it if the kernel's events do not suffice for watchers.
+    /// Removes the file's marks from the ACL after a final commit. Queues an inotify event if the
+    /// kernel's own event came too early for a watcher, or under another name.
     async fn report(&self, file: &FileHandle, commit: &Commit, stage: CommitKind, stat: Stat) {
         let mut look = file.take_look();
         let follows_own = commit.base().is_some_and(|it| next_version(it.version) == stat.version);
         if stage == CommitKind::Completion && !follows_own {
-            // It counts as reported, and so do the remote writes and closes that an outage has hidden.
+            // Another client has written since this handle's last commit, perhaps during an outage.
+            // The new version counts as announced, so its inotify event must cover that write and
+            // close too.
             look = EarlyLook::MaybeAfterClose;
         }
         if stage != CommitKind::Interim {
@@ -356,7 +370,8 @@ impl Committer {
         }
     }
 
-    /// Returns whether the kernel reports the changes of a file under another name than its znode's.
+    /// Returns whether the kernel's inotify events for a handle carry another name than its
+    /// znode's, as after an open with a suffix or a remote rename.
     fn has_other_name(&self, file: &FileHandle) -> bool {
         let view = self.cache.lock();
         file.has_other_name.load(Ordering::Relaxed)
@@ -372,8 +387,8 @@ impl Committer {
             && !self.closes.is_released(file)
     }
 
-    /// Tells other mounts that a new file is complete without data, by setting none. A failure only
-    /// costs their watchers an event.
+    /// Tells other mounts that a new file is complete although nothing was written, with an empty
+    /// `setData`. A failure only costs their inotify watchers an event.
     pub(crate) async fn finish_empty(&self, file: &FileHandle) {
         let _turn = file.committing.lock().await;
         let is_due = file.state().is_unfinished();
@@ -409,7 +424,8 @@ impl Committer {
             Value { data: content.data.clone().unwrap_or_default(), version: content.stat.version };
         self.cache.lock().record(Outcome::Committed(asked, inode, content.clone()));
         for other in self.files.of(file.inode) {
-            // Not those that have emptied it since.
+            // Update the inode's other handles, except those that have truncated it after this
+            // change.
             if !std::ptr::eq(&*other, file) && other.was_emptied_before(file) {
                 other.state().other_committed(&value, matches!(commit, Commit::Replace(_)));
             }
@@ -488,8 +504,9 @@ impl Committer {
         }
     }
 
-    /// A replaced file may have the znode of its successor, which no condition tells apart. But the
-    /// events of that rename precede each reply with the successor's version.
+    /// Fails if the inode's file was removed or replaced. `mv new f` may keep the znode of `f` and
+    /// only set its data, which no check of the czxid detects. But the watch events of that rename
+    /// arrive before any reply with the new version, so the inode table knows.
     fn check_not_replaced(&self, inode: u64, target: &Target) -> Result<()> {
         self.cache
             .inodes()
@@ -538,7 +555,7 @@ impl Committer {
         }
     }
 
-    /// Commits changes to a file that was removed here, for all of its descriptors.
+    /// Applies a commit to the in-memory content of a removed file, which all of its handles share.
     fn commit_removed(&self, file: &FileHandle, inode: &Inode, pending: Commit) {
         let mut view = self.cache.lock();
         let content = pending.apply(view.removed_content(inode.number));

@@ -20,15 +20,18 @@ use crate::tree::outage::POLL_PAUSE;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fences {
     pub all: Vec<Arc<Fence>>,
-    /// `None` if no holder has changed the file: a truncation then only depends on the locks.
+    /// The thread whose locks these are. `None` if the buffer has only a truncation that no holder
+    /// has made: losing a lock drops that truncation, but releasing the lock does not commit it.
     writer: Option<Writer>,
-    /// With `-o hard`, the [unfenced](crate::locks::unfenced) locks of its last writer. They only
-    /// bind a queued close. A `FLUSH` cannot look for them: `/proc` waits for a caller in execve(2).
+    /// With `-o hard`, the [unfenced](crate::locks::unfenced) locks of the last writer. Their loss
+    /// only stops a close that waits in the queue. They are determined at the write, since reading
+    /// `/proc` in a `FLUSH` blocks if the caller is in execve(2).
     pub unfenced: Vec<Arc<Fence>>,
 }
 
-/// A thread holds the same locks until the registry's generation changes, it closes a file, or its
-/// ID is used again. The mount only sees the first, so it also asks again after a tick.
+/// The key under which a handle caches its writer's locks. These change if the lock registry does,
+/// if the thread closes a file, or if its ID is reused. The mount sees only the registry, so the
+/// key also expires with each clock tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Writer {
     thread: u32,
@@ -63,14 +66,15 @@ impl Committer {
     /// Records that a thread is about to change an open file. Fails if it has lost a lock.
     pub(crate) async fn admit_writer(&self, file: &Arc<FileHandle>, thread: u32) -> Result<()> {
         let writer = self.writer(thread);
-        // The kernel writes mapped pages back in no process.
+        // Thread 0 is the kernel's writeback of mapped pages, which belongs to no process.
         if thread == 0 || file.fences().writer == Some(writer) {
             return Ok(());
         }
         let fences = self.fences_of(thread).await;
         let has_data = file.state().has_data() || file.is_committing();
         if let Err(refusal) = self.locks.check_kept(&fences.all, "") {
-            // The `>` of its shell must not empty what the next holder writes.
+            // In `job > f`, the shell's truncation is still buffered. Fence it too, or it would
+            // erase what the next holder writes.
             if !has_data {
                 self.set_fences(file, Fences { writer: None, ..fences });
             }
@@ -98,8 +102,9 @@ impl Committer {
         *file.fences() = fences;
     }
 
-    /// Makes the truncations that a thread has inherited depend on its new lock, as in
-    /// `flock lock job > file`. On a local disk they would have happened before.
+    /// Puts the buffered truncations of a thread's inherited files under its new lock, so that
+    /// losing the lock drops them. In `flock lock job > file`, a disk would have truncated before
+    /// the lock was taken.
     pub(crate) async fn fence_truncations(&self, thread: u32, fence: &Arc<Fence>) {
         let is_unfenced = |file: &Arc<FileHandle>| {
             let is_free = file.lock_mark().is_none() && file.fences().all.is_empty();
@@ -125,8 +130,8 @@ impl Committer {
         }
     }
 
-    /// Commits what was written under a lock. Fails only if the outcome is unknown: other errors are
-    /// the writer's.
+    /// Commits what was written under a lock. Fails only after a timeout. After other errors the
+    /// changes stay buffered, and the writer's own commit reports the error.
     pub(crate) async fn commit_under(&self, fence: &Fence) -> Result<()> {
         let mut files = self.files_under(fence);
         files.retain(|file| file.fences().writer.is_some());
@@ -153,8 +158,8 @@ impl Committer {
             .any(|it| it.has_uncommitted() && it.fences().writer.is_some())
     }
 
-    /// With `-o hard`, waits for the commits that must precede the end of a lock for which the kernel
-    /// sends no request.
+    /// With `-o hard`, waits for the commits that must precede the end of a lock for which the
+    /// kernel sends no request.
     pub(crate) async fn wait_for_commits_under(&self, id: LockId) {
         let fence = self.locks.registry().get(id).map(|lock| lock.fence.clone());
         let Some(fence) = fence.filter(|_| self.is_hard()) else { return };
@@ -173,7 +178,8 @@ impl Committer {
         }
     }
 
-    /// The successor of a `hard` mount acts like one until its inherited closes are done.
+    /// Returns whether calls wait out an outage. After taking over from a `hard` mount, they do so
+    /// even without that option until the inherited closes are done.
     pub(crate) fn is_hard(&self) -> bool {
         self.tree.behavior().hard || self.closes.has_kept()
     }
@@ -193,7 +199,8 @@ impl Committer {
         }
     }
 
-    /// Ends a file lock at once. The future commits what was written under it.
+    /// Removes a file lock from the registry at once. The returned future commits what was written
+    /// under the lock.
     pub(crate) fn end_file_lock(&self, key: LockKey) -> impl Future<Output = ()> {
         let mut registry = self.locks.registry();
         let id = registry.of_file_lock(key).map(Lock::id);

@@ -26,7 +26,7 @@ impl<T> Default for Handles<T> {
 }
 
 impl<T> Handles<T> {
-    /// Returns the new handle.
+    /// Adds an open file or directory, and returns its new file handle.
     pub(crate) fn insert(&self, inode: u64, opened: T) -> u64 {
         let (tables, opened) = (&mut *self.0.lock(), Arc::new(opened));
         tables.last += 1;
@@ -50,12 +50,12 @@ impl<T> Handles<T> {
         Some(closed)
     }
 
-    /// Returns those of an inode, oldest first.
+    /// Returns the open files or directories of an inode, oldest first.
     pub(crate) fn of(&self, inode: u64) -> Vec<Arc<T>> {
         self.0.lock().by_inode.get(&inode).cloned().unwrap_or_default()
     }
 
-    /// Returns all, oldest first.
+    /// Returns all open files or directories, oldest first.
     pub(crate) fn all(&self) -> Vec<Arc<T>> {
         self.0.lock().by_handle.values().map(|(_, opened)| opened.clone()).collect()
     }
@@ -70,7 +70,8 @@ impl<T> Handles<T> {
         (tables.last, open.collect())
     }
 
-    /// Fills an empty table. `load` also gets the inode.
+    /// Fills an empty table in a take-over. `load` converts each saved entry, given its inode
+    /// number.
     pub(crate) fn load<S>(&self, (last, open): SavedHandles<S>, load: impl Fn(u64, S) -> T) {
         let mut tables = self.0.lock();
         tables.last = last;

@@ -1,7 +1,7 @@
-//! The length of a file as each process sees it. A writing process sees the future length, and one
-//! that has opened the file for reading sees that of the value that it reads. Others see the
-//! committed length, except while a program reads and writes the file: the kernel has only one
-//! length for all, and such a program relies on it.
+//! The `st_size` that each process sees. A writer sees the length with its buffered changes, and a
+//! reader that of the value which it is reading. Others see the committed length, except while a
+//! program changes the file through `O_RDWR`: the kernel has one `i_size` for all, and such a
+//! program relies on it.
 
 use super::OpenFiles;
 use super::open_file::OpenMode;
@@ -17,7 +17,8 @@ struct Lengths {
 
 /// In all methods, `length` is that of the znode's value.
 impl OpenFiles {
-    /// Returns the length that a caller sees, who may have named an open file.
+    /// Returns the `st_size` for a caller. `handle` is the file handle of the request, if it has
+    /// one.
     pub(crate) async fn length_seen_by(
         &self,
         caller: Caller,
@@ -46,14 +47,15 @@ impl OpenFiles {
         if writes || files.iter().all(|file| file.held.is_none_or(|held| held == length)) {
             return length;
         }
-        // fstat(2) does not name its file, and Node.js and Go call it from any thread. If the
-        // process reads several values, the longest cuts none of them short.
+        // The `GETATTR` of fstat(2) has no file handle, and Node.js and Go make the call from any
+        // thread. If the process is reading several versions, report the longest, so that no read
+        // is cut short.
         let process = caller.find_process().await;
         let own = files.iter().filter(|file| is_thread_of(process, file.opener));
         own.filter_map(|file| file.held).max().unwrap_or(length)
     }
 
-    /// Returns whether a process that has an inode open may see another length.
+    /// Returns whether a process that has an inode open may see another `st_size` than `length`.
     pub(crate) fn has_own_length(&self, inode: u64, length: usize) -> bool {
         let differs =
             |file: &Lengths| file.pending.is_some() || file.held.is_some_and(|held| held != length);

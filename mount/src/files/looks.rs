@@ -1,24 +1,26 @@
-//! The kernel reports a local write at once, but its data is visible only after the commit. A
-//! watcher that looks in between finds the old value, so the commit must repeat the event.
+//! The kernel raises the inotify event for a local write at once, but the data is visible only
+//! after the commit. A watcher that reads in between finds the old value, so the commit must raise
+//! the event again.
 
 use super::FileHandle;
 use crate::caller::Caller;
 use crate::formats::{convert, v2};
 
-/// The last event of the kernel after which a program has found a file without its changes.
+/// Whether a program has read a file or its attributes between a write and its commit, and so which
+/// inotify events the commit must raise again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum EarlyLook {
-    /// None since the last change, whose event makes watchers look again.
+    /// No read since the last write, whose `IN_MODIFY` makes watchers read again.
     #[default]
     None,
-    /// A descriptor was closed after the look, so `IN_CLOSE_WRITE` comes after it too.
+    /// The read came after `IN_MODIFY` but before a close, so before the kernel's `IN_CLOSE_WRITE`.
     AfterModify,
-    /// The kernel reports the last close before it sends `RELEASE`.
+    /// The read may have come after `IN_CLOSE_WRITE`, which the kernel raises before `RELEASE`.
     MaybeAfterClose,
 }
 
 impl FileHandle {
-    /// Records that a program asks for the value of this file's inode.
+    /// Records that a program reads the file without seeing this handle's uncommitted changes.
     pub(crate) fn value_seen(&self) {
         let mut state = self.state();
         if state.is_changed() || self.is_committing() {
@@ -26,7 +28,8 @@ impl FileHandle {
         }
     }
 
-    /// Like [`FileHandle::value_seen`] for the attributes, in which the writer sees its own length.
+    /// Like [`FileHandle::value_seen`] for a stat(2). The writer's own calls do not count, since
+    /// they show its buffered length.
     pub(crate) fn attributes_seen(&self, caller: Caller) {
         let is_writable = self.state().mode().write;
         if is_writable && !caller.belongs_to(self.opening.thread) {
@@ -34,13 +37,14 @@ impl FileHandle {
         }
     }
 
-    /// Records that a descriptor is being closed.
+    /// Records a `FLUSH`: all reads so far have come before the kernel's `IN_CLOSE_WRITE`.
     pub(crate) fn closing(&self) {
         let mut state = self.state();
         state.look = state.look.min(EarlyLook::AfterModify);
     }
 
-    /// Returns the look that a commit has outdated. It also counts for the changes that remain.
+    /// Returns whether a program has read the file before the commit that has just ended. Resets
+    /// that record unless further changes are buffered.
     pub(super) fn take_look(&self) -> EarlyLook {
         let mut state = self.state();
         if state.is_changed() { state.look } else { std::mem::take(&mut state.look) }

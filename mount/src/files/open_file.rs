@@ -23,7 +23,7 @@ pub(crate) struct OpenMode {
     pub append: bool,
     /// `O_SYNC` or `O_DSYNC`: reads catch up with the leader.
     pub synchronous: bool,
-    /// The same flags, or `-o sync`: every change is committed immediately.
+    /// `O_SYNC`, `O_DSYNC` or `-o sync`: every change is committed immediately.
     pub write_through: bool,
     /// `O_TRUNC`: the written data replaces the value.
     pub truncate: bool,
@@ -40,7 +40,7 @@ impl OpenMode {
         OpenMode { read, write, append, synchronous, write_through: synchronous, truncate }
     }
 
-    /// Returns whether a cached value will do.
+    /// Returns whether the file is read-only and without `O_SYNC`, so that a cached value will do.
     pub(crate) fn is_plain_read(self) -> bool {
         !self.write && !self.synchronous
     }
@@ -97,7 +97,7 @@ impl Commit {
         changes.apply(&current).into()
     }
 
-    /// Returns the value that the first attempt changes, if it is known.
+    /// Returns the value to which the commit's first attempt applies its changes, if it is known.
     pub(crate) fn base(&self) -> Option<&Value> {
         match self {
             Commit::Replace(_) => None,
@@ -135,8 +135,8 @@ pub(crate) enum Position {
     /// At the kernel's offset.
     #[default]
     Kernel,
-    /// A sequential file has no offset in the kernel, and returns the rest of its name until
-    /// something is written.
+    /// The unread part of the generated name, which reads of a new `@seq` file return until the
+    /// first write. Such a file has no offset in the kernel.
     Name(Bytes),
     Cursor(usize),
 }
@@ -146,31 +146,32 @@ pub(crate) enum Position {
 pub(crate) enum Origin {
     #[default]
     Existing,
-    /// This open created the file, or came before a chmod on this mount.
+    /// The handle may write whatever the mode is: it has created the file, or was open before a
+    /// local chmod.
     Privileged,
-    /// It was created like those of mkstemp(3), with `O_RDWR` and `O_EXCL`.
+    /// The file was created with `O_RDWR` and `O_EXCL`, as by mkstemp(3).
     Temporary,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OpenFile {
     mode: OpenMode,
-    /// The process that opened it for writing, or the thread that opened it for reading; 0 if
+    /// The process that opened the file for writing, or the thread that opened it for reading; 0 if
     /// unknown.
     opener: u32,
     origin: Origin,
     position: Position,
     value: Option<Value>,
     progress: Progress,
-    /// Whether the next read takes a new value, because a program has reached the end or the server
-    /// has caught up.
+    /// Whether the next read fetches the newest value, after end of file or an fsync(2).
     take_anew: bool,
     /// Whether the znode was deleted, so that `value` is final.
     detached: bool,
-    /// The newer content of a deleted file, for the next pass of a reader.
+    /// Content that another handle has written to this deleted file. The reader switches to it at
+    /// offset 0 or after end of file.
     next_content: Option<Bytes>,
     changes: Changes,
-    /// The changes of a pending commit.
+    /// The changes of the commit that is in flight.
     committing: Option<Changes>,
     /// Whether the file is unchanged since this open created it.
     is_new: bool,
@@ -179,7 +180,8 @@ pub(crate) struct OpenFile {
     starts_empty: bool,
     /// Whether a new value has turned out too large, so that no part of it may be committed.
     pub is_abandoned: bool,
-    /// When its process may have learnt the length of a value that it has not read yet.
+    /// The time of the open or fstat(2) from which the opener may know the file's length. For a
+    /// second after that, its first read gets no value of another length.
     pub promised_at: Option<Duration>,
     pub stream: Stream,
     pub(super) look: EarlyLook,
@@ -219,7 +221,8 @@ impl OpenFile {
         self.opener
     }
 
-    /// Records that it is the redirected output of a process, which counts as its opener from now on.
+    /// Records that the file is the redirected output of `process`, whose last close will commit
+    /// it.
     pub(super) fn redirect(&mut self, process: u32) {
         (self.opener, self.usage) = (process, Usage::Redirection { writer: None });
     }
@@ -238,18 +241,20 @@ impl OpenFile {
         self.is_new
     }
 
-    /// Returns whether other mounts wait for this open to complete the file, and it has no commit.
+    /// Returns whether this handle has created the file for writing, and has changed nothing yet.
+    /// Other mounts still wait for a commit to report the close.
     pub(crate) fn is_unfinished(&self) -> bool {
         self.is_new && self.mode.write
     }
 
-    /// Returns the value of a readable file that the program has neither read nor changed.
+    /// Returns the value that a readable handle holds, if the program has neither read nor changed
+    /// it.
     pub(crate) fn unread_value(&self) -> Option<&Value> {
         let is_used = self.has_read() || self.is_changed() || self.committing.is_some();
         self.value.as_ref().filter(|_| self.mode.read && !is_used && !self.detached)
     }
 
-    /// Records a chmod on this mount, which does not affect open files.
+    /// Records a local chmod. As on a disk, a handle that is already open may go on writing.
     pub(crate) fn mode_changed(&mut self) {
         self.origin = self.origin.max(Origin::Privileged);
     }
@@ -301,8 +306,8 @@ impl OpenFile {
         self.value.is_none() || (anew && self.changes.is_empty() && self.committing.is_none())
     }
 
-    /// Returns whether a reader would find the end of its value at an offset, without taking a new
-    /// one first.
+    /// Returns whether a read at `offset` through a read-only handle would return end of file
+    /// without fetching a newer value.
     pub(crate) fn ends_at(&self, offset: u64) -> bool {
         let is_end = self.value.as_ref().is_some_and(|value| value.data.len() as u64 == offset);
         is_end && offset > 0 && !self.take_anew && !self.mode.write
@@ -330,8 +335,8 @@ impl OpenFile {
         self.take_anew = false;
     }
 
-    /// Records that the server has caught up: unless reading has begun, the next read takes a new
-    /// value.
+    /// Records that the server has caught up with the leader. Unless reading has begun, the next
+    /// read fetches the newest value.
     pub(crate) fn synced(&mut self) {
         self.take_anew |= !self.has_read();
     }
@@ -431,7 +436,8 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Drops the earlier parts of a new value that is too large.
+    /// Fails a change that exceeds the size limit. If the program is writing a whole new value,
+    /// also drops the buffered part, so that no cut-off value is committed.
     fn refuse(&mut self, is_new_value: bool) -> TooLarge {
         if is_new_value && !self.is_log() && !self.detached {
             self.changes = Changes::default();
@@ -478,7 +484,8 @@ impl OpenFile {
         (self.progress != Progress::All && !self.take_anew).then_some(value.data.len())
     }
 
-    /// Returns the length of a reader's value if it has read none of it, and the znode has another.
+    /// Returns the length of a reader's value if none of it was read, and the znode's `version`
+    /// shows that the value is outdated.
     pub(crate) fn unread_length(&self, version: i32) -> Option<usize> {
         let is_outdated = self.value.as_ref().is_some_and(|value| value.version != version);
         self.length_held().filter(|length| *length > 0 && is_outdated && !self.has_read())
@@ -526,14 +533,15 @@ impl OpenFile {
         self.starts_empty && !self.has_read() && self.changes.writes_start()
     }
 
-    /// After reading, the value must still be the same. Appends do not require that.
+    /// Returns whether the commit must fail if the znode has changed since this handle read it.
+    /// Appends are never conditional.
     fn is_conditional(&self) -> bool {
         self.has_read() && !self.mode.append && !self.changes.is_append()
     }
 
-    /// Returns whether other processes need its changes before a close. Programs pass temporary
-    /// files to commands without closing them. A file that was extended may be mapped, and a
-    /// reader of the shorter value would make the kernel unmap its end.
+    /// Returns whether another process's open must commit this handle's changes. Programs pass
+    /// temporary files to commands without closing them. And an extended file may be mapped: a
+    /// reader of the shorter value would shrink `i_size`, which unmaps the end.
     pub(crate) fn is_shared_early(&self) -> bool {
         let length = self.value.as_ref().map_or(0, |value| value.data.len());
         self.origin == Origin::Temporary || (self.mode.read && self.changes.pads(length))
@@ -588,20 +596,23 @@ impl OpenFile {
     pub(crate) fn end_commit(&mut self, committed: Value) {
         self.committing = None;
         self.stream.has_failed = false;
-        // Write-only files only need the value for appends, and to set it again.
+        // A write-only handle needs the value only for appends, and for the final commit after
+        // interim ones.
         self.value =
             (self.mode.read || self.mode.append || self.stream.is_interim).then_some(committed);
     }
 
-    /// Records that another open file has committed a value, which `is_whole` unless
-    /// it contains parts of the previous one.
+    /// Records a value that was committed through another handle. `is_whole` is true if that commit
+    /// has replaced the value instead of modifying it.
     pub(crate) fn other_committed(&mut self, committed: &Value, is_whole: bool) {
-        // The truncation came first, as in `(flock 9; echo new > f) 9> f`.
+        // This handle's buffered truncation is older than that commit and must not erase it, as in
+        // `(flock 9; echo new > f) 9> f`.
         self.cancel_truncation();
         self.starts_empty &= is_whole;
         let Some(value) = &self.value else { return };
         let follows = match self.mode.write {
-            // A commit after a read must notice the conflict.
+            // A writer that has read keeps its old version, so that its commit notices the
+            // conflict.
             true => !self.has_read() && self.committing.is_none(),
             false => committed.data.starts_with(&value.data),
         };
@@ -610,9 +621,9 @@ impl OpenFile {
         }
     }
 
-    /// Records that a process has emptied the file through another open file. If the value that it
-    /// writes there is refused, its earlier truncation must not empty the znode: the `cp` of uutils
-    /// opens its target twice.
+    /// Drops this handle's buffered truncation if its opener truncates the file through a second
+    /// handle, as the `cp` of uutils does. If the new value is refused, the first handle must not
+    /// empty the znode.
     pub(crate) fn other_truncated(&mut self, process: u32) {
         if self.opener == process && process != 0 && !self.mode.read {
             self.cancel_truncation();
@@ -634,8 +645,8 @@ impl OpenFile {
         self.changes = if is_truncating { Changes::truncation(0) } else { Changes::default() };
     }
 
-    /// Ends a failed commit. The changes in `keep` remain pending, below later ones; otherwise they
-    /// are lost, and the caller has reported that.
+    /// Ends a failed commit. The changes in `keep` return to the buffer, before any later ones.
+    /// With `None` they are lost, which the caller has reported.
     pub(crate) fn fail_commit(&mut self, keep: Option<Changes>) {
         self.committing = None;
         if let Some(mut changes) = keep.filter(|_| !self.is_abandoned) {

@@ -4,7 +4,7 @@
 use super::closes::Usage;
 use super::open_file::OpenFile;
 
-/// An occasion to commit. Each names a program that needs it.
+/// An event that may commit open files. Each variant's comment names a program that needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trigger {
     /// After a write or an ftruncate(2): `dd oflag=sync`.
@@ -15,23 +15,24 @@ pub(crate) enum Trigger {
     /// A close(2). `is_last` if the process has no other descriptor of the file: `{ a; b; } > f`
     /// closes a duplicate before the first write.
     Close { is_last: bool },
-    /// The last descriptor is closed: `(date) > f`, whose opener writes nothing.
+    /// `RELEASE`, after the last descriptor was closed: `(date) > f`, whose opener writes nothing.
     Release,
     /// An fsync(2). `has_written` is false for sync(1), which opens the file itself.
     Fsync { has_written: bool },
-    /// git reads a pack while it writes it, and programs pass temporary files to commands.
+    /// Another open(2) of the file: git reads a pack while it writes it, and programs pass
+    /// temporary files to commands.
     Open,
-    /// A truncate(2), which follows the writes before it, or a chmod(2) that changes the ACL,
-    /// which may forbid the commit: `install`.
+    /// A truncate(2), which must apply after earlier writes, or a chmod(2), whose new ACL may
+    /// forbid a later commit: `install`.
     ChangeByName,
-    /// Times apply after the writes before them: `cp -p`, `tar`.
+    /// A utimensat(2), whose times must apply after earlier writes: `cp -p`, `tar`.
     SetTimes,
-    /// Programs rename a new file before they close it.
+    /// A rename(2): programs rename a new file before they close it.
     Rename,
     /// An unlock or a conversion to a shared lock: SQLite.
     Unlock,
-    /// A close has ended a lock of the process: `(flock 9; exec 8>f; echo x >&8; exec 9>&-) 9<f`. Or
-    /// the process or a descendant removes a lock without a fence.
+    /// A close has ended a lock of the process: `(flock 9; exec 8>f; echo x >&8; exec 9>&-) 9<f`.
+    /// Or the process or a descendant removes a lock without a fence.
     LockClosed,
     /// The process or a descendant removes any other directory, which may be a lock too:
     /// `{ mkdir lock; next-number; rmdir lock; } >> f`.
@@ -39,21 +40,22 @@ pub(crate) enum Trigger {
     /// A lock under which the file was written ends, as in dash's `flock lock next-number >> f`, or
     /// the next writer holds other locks.
     OtherLocks,
-    /// Another open file commits a partial change that followed this one's truncation, which would
-    /// erase it: `(echo x >> f) > f`.
+    /// Another handle commits a partial change, which this handle's older truncation would erase if
+    /// it were committed afterwards: `(echo x >> f) > f`.
     LaterChange,
-    /// The mount stops. Appends are whole lines of a log; other changes may be half of a value.
+    /// The mount stops. Only appends are committed, since other changes may be half of a value.
     Stop,
     /// A file that stays open is [due](OpenFile::due): `daemon >> log`.
     Timer,
-    /// A log is opened, or appended to through another open file, which makes it due at once:
-    /// `exec >> log; echo ERROR; grep ERROR log`.
+    /// A log is opened, or appended to through another handle, so its buffered lines are committed
+    /// at once: `exec >> log; echo ERROR; grep ERROR log`.
     OtherUse,
 }
 
 impl Trigger {
-    /// Returns whether it sets an interim value again, so that other mounts report a close. A lock
-    /// must not end before that, since it would be a conflict for the next holder.
+    /// Returns whether this trigger sets an interim value again, so that other mounts report a
+    /// close. That must happen before a lock ends, or the new version would be a conflict for the
+    /// next holder.
     pub(crate) fn completes(self) -> bool {
         use Trigger::{Close, LockClosed, OtherLocks, Release, SetTimes, Stop, Unlock};
         matches!(self, Close { .. } | Release | Stop | SetTimes | Unlock | LockClosed | OtherLocks)
@@ -63,9 +65,9 @@ impl Trigger {
 /// How an open file is related to the system call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Relation {
-    /// Whether the call was made through it.
+    /// Whether the system call was made through this file handle.
     pub is_named: bool,
-    /// Whether the calling process has opened it; `None` if either process is unknown.
+    /// Whether the calling process has opened the handle; `None` if caller or opener is unknown.
     pub is_callers: Option<bool>,
 }
 
@@ -74,11 +76,13 @@ pub(crate) struct Relation {
 pub(crate) enum ErrorRecipient {
     /// The calling program. The changes are dropped, unless a later attempt may succeed.
     Caller,
-    /// The writer, at its own commit, for which the changes remain.
+    /// The program that has written the changes. They stay buffered, and its own commit gets the
+    /// error.
     Writer,
-    /// Both, but a conflict or a lost lock concerns only the writer.
+    /// The calling program and the writer. `ESTALE`, for a conflict or a lost lock, goes only to
+    /// the writer.
     Both,
-    /// No program can get it.
+    /// Only the mount's log, since no system call waits for the result.
     Log,
 }
 
@@ -89,7 +93,7 @@ pub(crate) fn decide(
     relation: Relation,
 ) -> Option<ErrorRecipient> {
     let Relation { is_named, is_callers } = relation;
-    // An interim commit may still be pending, and leaves its changes if it fails.
+    // An interim commit in flight counts as buffered data, since a failure puts its changes back.
     let is_interim = file.stream.is_interim && !file.is_changed();
     let is_changed = file.is_changed() || is_interim;
     let has_data = file.has_data() || is_interim;
@@ -97,7 +101,7 @@ pub(crate) fn decide(
     let has_callers_data = is_callers == Some(true) && has_data;
     let may_be_callers = is_callers != Some(false) && is_changed;
     let (commits, recipient) = match trigger {
-        // A removed file needs no server.
+        // Writes to a removed file are applied at once, since that needs no server.
         Trigger::Change => {
             let is_due = file.is_written_through() || file.is_detached() || file.stream.has_failed;
             (is_named && is_due, ErrorRecipient::Caller)
@@ -136,7 +140,8 @@ mod tests {
     use super::*;
     use crate::files::open_file::OpenMode;
 
-    /// The rows of the table, with whether the call names a descriptor and a process.
+    /// The rows of the table in `docs/writing.md`, with whether the request has a file handle and a
+    /// PID.
     const ROWS: [(&str, Trigger, bool, bool); 14] = [
         ("after `write`", Trigger::Change, true, true),
         ("`close` by the", Trigger::Close { is_last: false }, true, true),
@@ -154,7 +159,8 @@ mod tests {
         ("the commit of", Trigger::LaterChange, true, false),
     ];
 
-    /// The words of the table, with the first letters of the [`samples`] that they mean.
+    /// The cells of the documented table, each with the letters of the [`samples`] that it stands
+    /// for.
     const WORDS: [(&str, &str); 7] = [
         ("", ""),
         ("all", "twasmx"),

@@ -60,7 +60,8 @@ impl FileHandle {
 }
 
 impl Committer {
-    /// Completes the files that were loaded. A predecessor with format 1 sends nothing for that.
+    /// Loads the fields of open files that format 2 has added. After a predecessor with format 1,
+    /// the files get safe defaults.
     pub(crate) fn load_additions(&self, (_, saved): SavedHandles<FileAdditions>) {
         for file in self.files.all() {
             file.state().start_stream(self.tree.now());
@@ -104,10 +105,11 @@ impl Committer {
         }
     }
 
-    /// Loads the open files of a predecessor, which has had these locks.
+    /// Loads the open files of a predecessor. `registry` has the predecessor's locks.
     pub(crate) fn load_files(&self, saved: SavedHandles<SavedFile>, registry: &Registry) {
         self.files.load(saved, FileHandle::load);
-        // Each reference to a fence was saved as a copy. Share them again, so that a loss raises all.
+        // Each reference to a fence was saved as a copy. Share them again, so that a loss raises
+        // all.
         let key = |fence: &Fence| (fence.id, fence.is_raised(fence.session.unwrap_or_default()));
         let shared = registry.all().map(|lock| (key(&lock.fence), lock.fence.clone()));
         let mut shared: BTreeMap<_, _> = shared.collect();

@@ -23,7 +23,7 @@ pub(crate) struct CommitTimer {
 }
 
 impl Committer {
-    /// Call it after anything that may make an open file due.
+    /// Arms the timer of interim commits. Call this after anything that may make such a commit due.
     pub(crate) fn set_timer(self: &Arc<Self>) {
         if self.tree.behavior().no_stream || self.timer.is_set.swap(true, Ordering::SeqCst) {
             return;
@@ -36,8 +36,9 @@ impl Committer {
         });
     }
 
-    /// Commits the lines of a log before a call that must come after them, as on a local disk.
-    /// `named` is the open file of that call. During an outage they stay buffered.
+    /// Commits the buffered lines of a log before an open, append or truncation that must come
+    /// after them, as on a disk. `named` is the handle of that call. During an outage the lines
+    /// stay buffered.
     pub(crate) async fn commit_logs(&self, inode: u64, named: Option<&FileHandle>) {
         let context = CommitContext { trigger: Trigger::OtherUse, thread: 0, named };
         let mut logs = self.files.of(inode);
@@ -60,7 +61,7 @@ impl Committer {
         let mut ready = Vec::new();
         for file in self.files.all() {
             match self.due(&file) {
-                // Its changes come back if it fails.
+                // Keep the timer armed: a commit that fails puts its changes back into the buffer.
                 _ if file.is_committing() || self.closes.count_of(&file) > 0 => {}
                 Due::Nothing => continue,
                 Due::Commit { .. } if is_served => ready.push(file),
@@ -69,7 +70,7 @@ impl Committer {
             }
             self.set_timer();
         }
-        // Concurrent commits of one znode would only make each other start again.
+        // Concurrent commits of one znode would only conflict and be retried.
         ready.retain(|file| !self.files.of(file.inode).iter().any(|it| it.is_streaming()));
         ready.sort_by_cached_key(|file| (file.inode, file.last_change()));
         for files in ready.chunk_by(|one, other| one.inode == other.inode) {

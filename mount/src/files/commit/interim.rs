@@ -18,7 +18,7 @@ use crate::metadata::interim::Interim;
 use crate::tree::{Content, Target, Znode};
 
 impl Committer {
-    /// Like [`Committer::send`].
+    /// Like [`Committer::send`], but first marks the coming value as interim in the znode's ACL.
     pub(super) async fn send_interim(
         &self,
         file: &FileHandle,
@@ -27,7 +27,7 @@ impl Committer {
     ) -> Result<Content> {
         let changes = commit.clone().into_changes();
         let mut known = commit.base().cloned();
-        // The mark of an attempt that another client has overtaken.
+        // The interim mark of the previous attempt, whose `setData` lost to another client's write.
         let mut overtaken = None;
         let mut marks = self.stores_metadata && !file.state().stream.is_unmarked;
         loop {
@@ -44,8 +44,9 @@ impl Committer {
             }
             let length = changes.length(base.data.len());
             let found = Metadata::of(&acl).interim;
-            // A client that leaves no mark has closed the file, which ours may have concealed.
-            // Without the time for a mark, busy clients cannot keep this commit out either.
+            // Stop marking after losing to a write without an interim mark: this mount's mark may
+            // have hidden that client's close from watchers. Skipping the `setACL` also keeps busy
+            // clients from starving this commit.
             marks &= overtaken.is_none_or(|own: Interim| own.has_lost_to_interim(found, &stat));
             let mut marked = None;
             if marks {
@@ -71,7 +72,8 @@ impl Committer {
                     if failure.may_be_applied() {
                         file.state().stream.doubt = doubt(&changes, &base);
                     } else if let Some(marked) = marked {
-                        // The mark must not apply to the next value that is written.
+                        // Restore the ACL, or the next value that any client writes would pass for
+                        // interim.
                         let _ = self.tree.update_acl(target, &acl, Some(marked.aversion)).await;
                     }
                     return Err(failure);
@@ -80,7 +82,8 @@ impl Committer {
         }
     }
 
-    /// Returns the ACL with its stat, and the value to change. `None` if they may not be read.
+    /// Returns the znode's ACL and stat, and the value to which the changes apply; `None` if the
+    /// mount may not read the ACL.
     async fn read_base(
         &self,
         target: &Target,
@@ -102,7 +105,8 @@ impl Committer {
         Ok(Some((acl, stat, base)))
     }
 
-    /// Returns the new stat, or `None` if another client may have changed the ACL meanwhile.
+    /// Stores an interim mark in the ACL. Returns the new stat, or `None` if another client may
+    /// have changed the ACL meanwhile.
     async fn store_mark(
         &self,
         file: &FileHandle,
@@ -111,7 +115,8 @@ impl Committer {
         mark: Interim,
     ) -> Result<Option<Stat>> {
         let mut metadata = Metadata { interim: Some(mark), ..Metadata::of(acl) };
-        // The first change of the ACL would make copied times count.
+        // Drop times that a tool has copied with another znode's ACL: any `setACL` would make them
+        // valid.
         metadata.times.take_if(|times| times.are_copied(&stat));
         let acl = metadata.stored_in(acl);
         let doubts = self.tree.doubts();
@@ -119,12 +124,14 @@ impl Committer {
         if let Some(stat) = stored {
             self.acl_stored(file.inode, acl, stat);
         }
-        // After a lost reply, an equal mark may be that of another writer.
+        // After a lost reply, an equal interim mark in the ACL may be another writer's, and proves
+        // nothing.
         Ok(stored.filter(|_| self.tree.doubts() == doubts))
     }
 
-    /// Returns whether other mounts take a complete value for an interim one. An outage can leave
-    /// a mark without its value, and the close then commits the same bytes.
+    /// Returns whether other mounts would mistake a final value for an interim one. An outage
+    /// between the `setACL` and the `setData` of an interim commit leaves a mark that matches the
+    /// bytes which the close then commits.
     pub(super) async fn passes_for_interim(&self, path: &str, stat: &Stat) -> bool {
         let covers = |acl: &[Acl]| Metadata::of(acl).interim.is_some_and(|mark| mark.covers(stat));
         self.tree.get_acl(path).await.is_ok_and(|(acl, _)| covers(&acl))
@@ -135,7 +142,7 @@ impl Committer {
         let doubt = file.state().stream.doubt.clone();
         let Some(InDoubtAppend { sent, version, start }) = doubt else { return Ok(()) };
         let path = self.cache.inode(file.inode)?.path;
-        // The next server may lag.
+        // After a reconnection, the server may not have applied the append yet.
         self.tree.sync(&path).await?;
         let found = self.tree.find_update(&path, &Some(sent), version, Some(start)).await;
         let found = found.unless(NoNode).unless(NoAuth)?;
@@ -154,7 +161,8 @@ impl Committer {
     }
 }
 
-/// Other changes than appends have the same result if they are made twice.
+/// Describes a commit with an unknown outcome, if it is an append. Other changes are idempotent,
+/// and can simply be retried.
 fn doubt(changes: &Changes, base: &Value) -> Option<InDoubtAppend> {
     changes.is_append().then(|| InDoubtAppend {
         sent: changes.apply(&base.data).into(),

@@ -12,29 +12,33 @@ use crate::cache::Inode;
 use crate::files::FileHandle;
 use crate::files::open_file::Commit;
 
-/// How many bytes a second the appends to one file may write again without a warning.
+/// Each append sends the file's old bytes again. Above this many bytes per second for one file, the
+/// mount warns.
 const RATE_MAX: u64 = 64 << 10;
 
-/// For how many seconds they may be ahead of that rate. The warning ends as long after the appends.
+/// The capacity of a file's leaky bucket, as a time at `RATE_MAX`. The warning about costly appends
+/// ends at most this long after the last append.
 const BURST: Duration = Duration::from_secs(16);
 
-/// The files whose appends have written their old bytes again lately. No I/O; time is an input.
+/// For each recently appended file, a leaky bucket of the old bytes that were sent again. No I/O;
+/// time is an input.
 #[derive(Default)]
 pub(super) struct Rewrites(HashMap<Arc<str>, LeakyBucket>);
 
 struct LeakyBucket {
-    /// When these bytes would have been written at the tolerated rate.
+    /// When the bucket will be empty, draining at `RATE_MAX`.
     paid_at: Duration,
     is_excessive: bool,
 }
 
 impl Rewrites {
-    /// Records an append to a value of this length. Returns whether the excess begins with it.
+    /// Records an append to a value of this length. Returns true when the file begins to exceed the
+    /// tolerated rate.
     fn count(&mut self, path: &Arc<str>, length: usize, now: Duration) -> bool {
         self.0.retain(|_, bucket| bucket.paid_at > now);
         let bucket =
             self.0.entry(path.clone()).or_insert(LeakyBucket { paid_at: now, is_excessive: false });
-        // A single append does not make a log busy.
+        // The cost is capped, so that a single append to a large file causes no warning.
         let cost = Duration::from_micros(length as u64 * 1_000_000 / RATE_MAX).min(BURST / 2);
         let begins = bucket.paid_at + cost > now + BURST && !bucket.is_excessive;
         bucket.paid_at = (bucket.paid_at + cost).min(now + BURST);
@@ -66,7 +70,8 @@ impl Committer {
         }
     }
 
-    /// Reports that the data of a removed log or a replaced file goes nowhere.
+    /// Reports as lost the data that is written to a file which another client has removed or
+    /// replaced.
     pub(super) fn report_removed(&self, file: &FileHandle, inode: &Inode, commit: &Commit) {
         if commit.clone().into_changes().has_data() {
             let event = match inode.lifecycle.is_superseded() {
@@ -79,9 +84,9 @@ impl Committer {
 }
 
 impl FileHandle {
-    /// Returns whether it stays writable although another client has replaced its file, or has removed
-    /// it as a log with `mv log log.1; gzip log.1`. If the file may live on under another name, its
-    /// writer must learn that its data is lost.
+    /// Returns whether writes through this handle still succeed, in memory, after another client
+    /// has replaced the file, or has deleted a log as in `mv log log.1; gzip log.1`. If the file
+    /// may live on under an unknown name, writes fail instead, so that the writer notices the loss.
     pub(crate) fn outlives(&self, inode: &Inode) -> bool {
         let is_persistent = inode.znode.stat.ephemeral_owner == SessionId(0);
         inode.lifecycle.is_superseded()

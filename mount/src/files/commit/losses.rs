@@ -11,11 +11,11 @@ use znodefs::escape;
 use super::Committer;
 use crate::files::FileHandle;
 
-/// How long a loss is listed as a problem.
+/// How long a loss of buffered data stays listed in `@status/problems`.
 const LISTED_FOR: Duration = Duration::from_secs(60 * 60);
 const LISTED_MAX: usize = 16;
 
-/// The losses of a mount. No I/O; time is an input.
+/// The buffered data that this mount has had to drop. No I/O; time is an input.
 #[derive(Default)]
 pub(super) struct Losses {
     count: usize,
@@ -48,8 +48,8 @@ impl Losses {
 }
 
 impl Committer {
-    /// Reports that buffered changes of an open file are dropped. The log gets each reason once in a
-    /// row for the open file, so that a loop of writes does not fill it.
+    /// Reports that buffered changes of an open file are dropped. The log gets each reason once in
+    /// a row for the open file, so that a loop of writes does not fill it.
     pub(crate) fn report_loss(&self, file: &FileHandle, reason: impl Display) {
         let path = self.cache.inode(file.inode).map_or("an unknown file".into(), |it| it.path);
         let reason = reason.to_string();

@@ -1,5 +1,6 @@
-//! Takes the marks of an unfinished file out of its ACL. That of a new file alone is worth a request
-//! only with credentials, whose users audit ACLs. A mark that remains has no meaning.
+//! Removes the marks "new file" and "interim value" from the ACL of a file that is complete. A
+//! leftover mark is harmless, so "new file" alone is worth a request only on a mount with
+//! credentials, whose users audit ACLs.
 
 use znodefs::Permissions;
 
@@ -11,13 +12,15 @@ use crate::metadata::Metadata;
 use crate::tree::{Content, Target, Znode};
 
 impl Committer {
-    /// Returns whether a commit needs no change of the ACL, so that one may be sent along with it.
+    /// Returns whether a commit sends no `setACL` of its own, so that another `setACL` may be
+    /// pipelined with it.
     pub(super) fn leaves_acl_alone(&self, znode: &Znode, stage: CommitKind) -> bool {
         stage == CommitKind::Complete
             && self.identities.rights(&znode.acl).owner.intersects(Permissions::WRITE)
     }
 
-    /// Sends a commit, and unmarks a new file in the same round trip.
+    /// Sends a commit. A mount with credentials removes the mark "new file" from the ACL in the
+    /// same round trip.
     pub(super) async fn send_and_unmark(
         &self,
         file: &FileHandle,
@@ -34,7 +37,8 @@ impl Committer {
             return send.await;
         }
         let acl = Metadata { created: None, ..Metadata::of(&znode.acl) }.stored_in(&znode.acl);
-        // It is not repeated after a lost reply, since it could overtake the repeated commit.
+        // The `setACL` is not retried after a lost reply, since it could overtake the retried
+        // commit.
         let unmark = || target.send_acl(&self.tree, &acl, Some(znode.stat.aversion));
         let (sent, unmarked) = self.tree.send_before(Box::pin(send), unmark).await;
         if let Some(Ok(stat)) = unmarked {
@@ -49,7 +53,7 @@ impl Committer {
         sent
     }
 
-    /// Removes the marks that a complete file still has.
+    /// Removes the marks "new file" and "interim value" from the ACL after a file's final commit.
     pub(super) async fn remove_marks(&self, file: &FileHandle) {
         let was_interim = std::mem::take(&mut file.state().stream.is_interim);
         if !was_interim && self.identities.is_empty() {

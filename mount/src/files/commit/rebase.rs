@@ -1,4 +1,5 @@
-//! Keeps a commit with its file after a rename, whose new znode starts its versions again.
+//! Adapts a commit to a renamed file. A rename moves the value to another znode, for which the
+//! version that the handle has read means nothing.
 
 use znodefs::ErrorCode::NoAuth;
 
@@ -11,7 +12,8 @@ use crate::files::open_file::{Commit, Value};
 const NO_VERSION: i32 = -2;
 
 impl Committer {
-    /// Bases a commit on the present znode of a renamed file.
+    /// Replaces the base version of a commit with that of the file's znode after a rename. A commit
+    /// that depends on a read still conflicts if the data differs.
     pub(super) async fn rebase(&self, inode: &Inode, commit: &mut Commit) -> Result<()> {
         if !inode.was_renamed() {
             return Ok(());

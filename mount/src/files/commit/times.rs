@@ -14,10 +14,10 @@ use crate::formats::{convert, v1};
 use crate::metadata::{Metadata, Times};
 use crate::tree::{Content, Target, Znode, next_version};
 
-/// In nanoseconds since 1970.
+/// The mtime and atime to store with a file's next commit, in nanoseconds since 1970.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingTimes {
-    /// `None` after a later change.
+    /// `None` if the file was changed after the program had set this mtime.
     pub modified: Option<i128>,
     pub accessed: i128,
 }
@@ -32,7 +32,8 @@ impl PendingTimes {
 }
 
 impl Committer {
-    /// Sends a commit. Its times are stored first, so that the file is complete at the event.
+    /// Sends a commit. Times that the writer has set are stored first, so that other mounts find
+    /// them when the watch event for the data arrives.
     pub(super) async fn send_with_times(
         &self,
         file: &FileHandle,
@@ -52,7 +53,8 @@ impl Committer {
         let sent = if before == wanted {
             Box::pin(self.send_and_unmark(file, target, commit, stage)).await
         } else if self.leaves_acl_alone(&znode, stage) {
-            // The mark waits for the replies: its condition could match another client's ACL.
+            // Pipeline only the times and the data. The mark "new file" is removed after their
+            // replies, since a predicted ACL version could match another client's ACL.
             join(stored, sent).await.1
         } else {
             stored.await;
@@ -62,7 +64,7 @@ impl Committer {
             Ok(content) if content.stat.version == expected => None,
             Ok(content) => Some(Some(times.of_version(content.stat.version))),
             Err(failure) if failure.errno() == Errno::ETIMEDOUT => None,
-            // They must not apply to the next value that is written.
+            // The commit has failed, so its times must not apply to the next value that is written.
             Err(_) => Some(before.filter(|times| times.version != expected)),
         };
         if let Some(times) = correction {
@@ -71,11 +73,12 @@ impl Committer {
         sent.inspect(|_| file.set_times(None))
     }
 
-    /// As for other files, times that cannot be stored are dropped.
+    /// Stores mtime and atime in the znode's ACL. Times that cannot be stored are dropped without
+    /// an error.
     async fn store_times(&self, number: u64, times: Option<Times>) -> Option<()> {
         let inode = self.cache.live_inode(number).ok()?;
         let (target, mut known) = (inode.target(), inode.znode.clone());
-        // The ACL may not even be readable.
+        // An empty ACL stands for one that the mount may not read.
         while known.stat.czxid == inode.czxid() && !known.acl.is_empty() {
             let acl = Metadata { times, ..Metadata::of(&known.acl) }.stored_in(&known.acl);
             let stored = self.tree.update_acl(&target, &acl, Some(known.stat.aversion));

@@ -7,17 +7,17 @@ use bytes::Bytes;
 use super::{Commit, OpenFile, OpenMode, TooLarge};
 use crate::formats::{convert, v2};
 
-/// How long written bytes wait for more, so that quick writes remain one change.
+/// How long written bytes wait for an interim commit, so that a burst of writes is one commit.
 const DELAY: Duration = Duration::from_millis(500);
 
-/// How long a value may wait for its close before that is logged.
+/// How long data may stay buffered in an open file before the mount logs a warning.
 const CLOSE_WARNING_DELAY: Duration = Duration::from_secs(10);
 
-/// The smallest buffer that libraries write when it is full, in the middle of a line.
+/// The smallest stdio-style buffer. A library flushes a full buffer even in the middle of a line.
 const BLOCK_LENGTH_MIN: usize = 1024;
 
-/// A locked file below this length is committed while it is open. PID files are shorter. Databases,
-/// and values that a library writes in blocks, are not.
+/// A locked file gets interim commits only below this length. That covers PID files, but not
+/// databases or values written in blocks, which must not be seen half-written.
 const LOCKED_LENGTH_LIMIT: usize = 4096;
 
 #[derive(Clone, Debug, Default)]
@@ -26,18 +26,19 @@ pub(crate) struct Stream {
     is_log: bool,
     /// When the first uncommitted byte was written.
     since: Duration,
-    /// When the last line began.
+    /// When the first byte of the last buffered line was written.
     line_since: Duration,
-    /// Whether the last write was a full buffer, so that the program has the rest of the line.
+    /// Whether the last write looked like a full stdio buffer, so that the end of its last line is
+    /// still to come.
     is_block: bool,
-    /// Whether an interim commit has begun, and no other has succeeded since.
+    /// Whether an interim commit has begun, and no final commit has succeeded since.
     pub is_interim: bool,
     /// Whether the servers or a fence have refused the last interim commit.
     pub has_failed: bool,
     pub doubt: Option<InDoubtAppend>,
-    /// Whether the servers have refused the mark of an interim value.
+    /// Whether the servers have refused the `setACL` that marks a value as interim.
     pub is_unmarked: bool,
-    /// Whether the wait for its close was logged.
+    /// Whether the warning was logged that buffered data waits for the file's close.
     pub is_logged: bool,
 }
 
@@ -46,17 +47,17 @@ impl Stream {
         Stream { is_log: mode.append, ..Stream::default() }
     }
 
-    /// Delays the next attempt after a failure that may pass.
+    /// Delays the next interim commit after a transient failure.
     pub(crate) fn postpone(&mut self, now: Duration) {
         self.since = now;
     }
 }
 
-/// An append whose outcome is unknown. Its bytes are still the first of the pending ones.
+/// An append whose outcome is unknown. Its bytes are still at the start of the buffer.
 #[derive(Clone, Debug)]
 pub(crate) struct InDoubtAppend {
     pub sent: Bytes,
-    /// The version and length of the value before it.
+    /// The version and length of the value before the append.
     pub version: i32,
     pub start: usize,
 }
@@ -64,7 +65,7 @@ pub(crate) struct InDoubtAppend {
 /// What the timer has to do for an open file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Due {
-    /// Nothing until the program's next call.
+    /// The timer has nothing to do until the program uses the file again.
     Nothing,
     Later,
     /// Commit all but this number of appended bytes.
@@ -99,18 +100,20 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Starts the clock for a file of a predecessor that has no timer.
+    /// Starts the delay for interim commits after a take-over from a release that has none.
     pub(crate) fn start_stream(&mut self, now: Duration) {
         let is_block = is_block(self.changes.appended());
         self.stream = Stream { since: now, line_since: now, is_block, ..Stream::default() };
     }
 
-    /// `is_locked` tells whether the open file holds a lock on its znode.
+    /// Returns what the commit timer must do for this file now. `is_locked` tells whether the
+    /// handle holds a lock on its znode.
     pub(crate) fn due(&self, now: Duration, is_locked: bool) -> Due {
         self.due_after(DELAY, now, is_locked)
     }
 
-    /// Like [`OpenFile::due`], for a log whose complete lines another call waits for.
+    /// Like [`OpenFile::due`], but complete lines are due at once, since another call waits for
+    /// them.
     pub(crate) fn due_at_once(&self, now: Duration) -> Due {
         self.due_after(Duration::ZERO, now, false)
     }
@@ -165,13 +168,14 @@ impl OpenFile {
         commit
     }
 
-    /// Returns the commit that sets an interim value again, as a complete one.
+    /// Returns a commit that sets the last interim value again, so that other mounts report the
+    /// close.
     pub(crate) fn begin_completion(&mut self) -> Option<Commit> {
         let is_due = self.stream.is_interim && !self.is_changed() && !self.is_abandoned;
         is_due.then(|| self.take_changes())
     }
 
-    /// Records the outcome of the append that was in doubt.
+    /// Records whether an append with a lost reply was applied. If so, its bytes leave the buffer.
     pub(crate) fn resolve_doubt(&mut self, was_applied: bool) {
         if let Some(InDoubtAppend { sent, start, .. }) =
             self.stream.doubt.take().filter(|_| was_applied)
@@ -181,7 +185,8 @@ impl OpenFile {
     }
 }
 
-/// Buffers of C have round lengths. Those of Python and C++ have any, but contain several lines.
+/// Guesses whether a write is the flush of a full buffer. C's stdio writes multiples of 1 KiB.
+/// Python and C++ write any length, but several lines at once.
 fn is_block(bytes: &[u8]) -> bool {
     bytes.len() >= BLOCK_LENGTH_MIN
         && (bytes.len().is_multiple_of(BLOCK_LENGTH_MIN) || bytes.contains(&b'\n'))
