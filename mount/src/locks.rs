@@ -39,13 +39,15 @@ pub(crate) struct Locks {
     registry: Arc<Mutex<Registry>>,
     pub processes: Arc<dyn Processes>,
     openings: Openings,
-    /// The device of the mount.
+    /// The `st_dev` of the mount, by which its files are recognized in `/proc`.
     pub device: OnceLock<u64>,
     /// False with `-o nofence`.
     is_fencing: bool,
-    /// The count of possibly missed deletions when the locks were last verified.
+    /// The tree's count of times when a deletion may have gone unreported, as of the last check of
+    /// the locks with the servers. A higher count requires a new check.
     verified: AtomicU64,
-    /// Each task that a successor cannot continue has a clone.
+    /// Cloned by each task that a successor could not continue. A take-over waits until no clone is
+    /// left.
     background_tasks: Arc<()>,
     deletions: Mutex<Vec<Weak<OwnZnode>>>,
     warnings: Mutex<Limiter<(warnings::Topic, String)>>,
@@ -80,33 +82,34 @@ impl Locks {
         registry
     }
 
-    /// Returns an open file through which a thread or process takes a lock now.
+    /// Describes the open file through which a thread or process is taking a lock now.
     pub(crate) fn locked_file(&self, opening: Opening, thread: u32) -> LockedFile {
         let locking = Opening { thread, time: self.processes.now(), ..opening };
         LockedFile { device: self.device.get().copied(), opening, locking }
     }
 
-    /// Records a deletion that a server has reported.
+    /// Marks the locks at a path as lost after a watch event has reported the znode's deletion.
     pub(crate) fn znode_deleted(self: &Arc<Self>, path: &str, zxid: Option<Zxid>) {
         let gone = self.registry().lose_older(path, zxid);
         self.review(gone);
     }
 
-    /// Reviews every lock after the connection or the session has changed.
+    /// Checks every lock with the servers after the connection or the session has changed.
     pub(crate) fn review_all(self: &Arc<Self>) {
         self.tree.doubt();
         let all = ids(self.registry().all());
         self.review(all);
     }
 
-    /// Finds out which of these locks are lost, and settles who holds them at this moment.
+    /// Finds out in the background which of these locks are lost, and pins each lost one to the
+    /// process that holds it now, so that its fence does not pass to an ancestor.
     pub(crate) fn review(self: &Arc<Self>, mut reviewed: Vec<LockId>) {
         if reviewed.is_empty() {
             return;
         }
         let locks = self.clone();
         tokio::spawn(async move {
-            // If it fails, the next change tries again.
+            // If the check with the servers fails, the next change retries it.
             if locks.tree.is_connected() {
                 let _ = locks.verify().await;
             }
@@ -117,7 +120,8 @@ impl Locks {
         });
     }
 
-    /// Fails if a thread that removes or replaces a znode is an earlier holder of its name.
+    /// Fails with `ESTALE` if a thread that has lost the lock at `path` is about to remove or
+    /// replace the next holder's znode.
     pub(crate) async fn check_not_late(&self, thread: u32, path: &str, found: &Stat) -> Result<()> {
         if !self.registry().has_earlier(path, found) {
             return Ok(());
@@ -132,7 +136,8 @@ impl Locks {
         }
     }
 
-    /// Returns whether this mount holds a znode, for `process` if a name has one.
+    /// Returns whether this mount holds a znode as a lock. With `process`, from a suffix `@pid=N`,
+    /// the lock must also belong to that process.
     pub(crate) fn holds(&self, path: &str, found: &Stat, process: Option<ProcessId>) -> bool {
         match self.registry().held(path, found).and_then(Lock::znode) {
             Some(znode) => process.is_none() || process == znode.process,
@@ -140,8 +145,9 @@ impl Locks {
         }
     }
 
-    /// Removes or renames the znodes at and below a path in the session that holds them. Returns the
-    /// lock of the path, with whether the thread acts for its holder.
+    /// Runs `change`, which removes or renames the znodes at and below `path`, in the session that
+    /// holds their locks. Also returns the lock at `path`, with whether the thread acts for its
+    /// holder.
     async fn leave<T>(
         &self,
         thread: u32,
@@ -166,8 +172,8 @@ impl Locks {
         Ok((result, own.map(|id| (id, !fences.is_empty()))))
     }
 
-    /// Records that a znode was removed. Returns its lock if its holder has given it back; any other
-    /// process has broken the lock.
+    /// Records the local removal of a lock's znode. If the holder has removed it, the lock ends and
+    /// is returned. If another process has, the lock is lost.
     fn removed(self: &Arc<Self>, lock: Option<(LockId, bool)>) -> Option<Lock> {
         let (id, is_holder) = lock?;
         if is_holder {
@@ -178,8 +184,8 @@ impl Locks {
         None
     }
 
-    /// Removes a znode, and returns its lock if that has ended. A thread that `names_holder` with
-    /// `@pid=N` acts for process N.
+    /// Runs the removal of a znode, and returns its lock if that has ended. `names_holder` is true
+    /// for a name with `@pid=N`, with which any thread acts for process N.
     pub(crate) async fn remove(
         self: &Arc<Self>,
         thread: u32,
@@ -192,13 +198,14 @@ impl Locks {
             names_holder && self.registry().get(id).is_some_and(|it| it.holder.is_one_process())
         };
         let ended = self.removed(lock.map(|(id, is_holder)| (id, is_holder || is_named(id))));
-        // The holder of a broken lock may end as soon as the call returns.
+        // Identify the holder of a broken lock now: it may exit as soon as the removal returns.
         self.held_by(0, |_| lock.map(|(id, _)| id).into_iter().collect()).await;
         Ok(ended)
     }
 
-    /// Moves the locks of a rename, which returns the new stats. With `keeps_target`, the source's
-    /// data moves into the znode of the target. With `ends_source`, it becomes an ordinary znode.
+    /// Runs `rename`, which returns the new stats, and moves the locks to their new paths. With
+    /// `keeps_target`, the source's data moves into the target's znode. With `ends_source`, the
+    /// source stops being a lock.
     pub(crate) async fn rename(
         self: &Arc<Self>,
         thread: u32,
@@ -213,7 +220,8 @@ impl Locks {
         self.removed(source.filter(|_| keeps_target || ends_source));
         self.removed(target.filter(|_| !keeps_target));
         self.registry().moved(from, to, &stats);
-        // Another process has moved the lock out of the way.
+        // A rename by another process than the holder, such as `mv lock lock.stale`, breaks the
+        // lock.
         self.removed(source.filter(|(_, is_holder)| !is_holder));
         Ok(Some(stats))
     }

@@ -16,10 +16,11 @@ use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result};
 use crate::tree::{Condition, Target};
 
-/// Up to this number, a change has all locks of the mount as conditions. That takes less time than
-/// finding out which of them the caller holds.
+/// With up to this many fenced locks in the mount, a change's multi checks that all of them still
+/// exist. That is faster than finding out from `/proc` which ones the caller holds.
 const UNINSPECTED_MAX: usize = 8;
-/// The same for the locks that only a look at the caller's descriptors could exclude.
+/// If the caller's ancestry leaves up to this many locks that it may hold, a change's multi checks
+/// them all. With more, the caller's descriptors are inspected too.
 const RELATED_MAX: usize = 128;
 
 /// Returns all open files of these inodes. Locks were taken through those in `locked`.
@@ -38,7 +39,8 @@ fn open_files(
 }
 
 impl Locks {
-    /// Returns the fences of those selected locks for whose holders a thread acts.
+    /// Returns the fences of the locks, among those from `select`, that a thread's process or one
+    /// of its ancestors holds.
     pub(crate) async fn held_by(
         &self,
         thread: u32,
@@ -70,7 +72,7 @@ impl Locks {
         self.registry().settle(findings)
     }
 
-    /// Returns at least the locks that a thread holds.
+    /// Returns a superset of the fenced locks that a thread holds, with little reading of `/proc`.
     async fn possibly_held_by(&self, thread: u32) -> Vec<LockId> {
         let kept = ids(self.registry().fenced().filter(|lock| !lock.is_lost()));
         if kept.len() <= UNINSPECTED_MAX {
@@ -90,10 +92,12 @@ impl Locks {
         self.held_by(thread, |_| related).await.iter().map(|fence| fence.id).collect()
     }
 
-    /// Like [`Locks::held_by`] for fenced locks. Unfences and omits locks whose taker has exited.
+    /// Like [`Locks::held_by`] for fenced locks. A lock of a lock area without a PID is unfenced
+    /// and omitted once the process that took it has exited.
     async fn fenced_for(&self, thread: u32, counts: impl Fn(&Lock) -> bool) -> Vec<Arc<Fence>> {
         let select = |registry: &Registry| ids(registry.fenced().filter(|lock| counts(lock)));
-        // Another call may unfence a lock meanwhile, so this comes first.
+        // Read the processes that took the locks before the await, during which another call may
+        // unfence a lock.
         let mut takers = self.registry().takers();
         let mut fences = self.held_by(thread, select).await;
         takers.retain(|(id, taker)| {
@@ -129,7 +133,8 @@ impl Locks {
         self.is_fencing && fence.is_raised(self.tree.live_session())
     }
 
-    /// Fails if one of these locks was lost. `path` is logged if that lock has ended.
+    /// Fails with `ESTALE` if the lock of one of these fences was lost. The log names the lock, or
+    /// `path` if the lock has left the registry.
     pub(crate) fn check_kept(&self, fences: &[Arc<Fence>], path: &str) -> Result<()> {
         let Some(lost) = fences.iter().find(|fence| self.has_lost(fence)) else { return Ok(()) };
         let reason = "this lock was lost, so its holder may not change the tree (remove or unlock \
@@ -140,7 +145,8 @@ impl Locks {
         })
     }
 
-    /// Makes a change of a thread that has lost no lock, or creates the lost znode `retaken` again.
+    /// Runs `change` unless the thread has lost a lock. Even then it may take that lock again:
+    /// `retaken` is the path of the lock that the change creates, if any.
     pub(crate) async fn guard<T>(
         self: &Arc<Self>,
         thread: u32,
@@ -162,7 +168,8 @@ impl Locks {
             }
         });
         condition.check().await?;
-        // A retry cannot identify a caller that was killed, so the change must not outlive the session.
+        // Bind the change to this session: a retry in the next one could not tell whether a caller
+        // that was killed meanwhile has lost a lock.
         let session = Some(self.tree.live_session()).filter(|session| session.0 != 0);
         self.tree.bound_to(session, condition.applied_to(change)).await
     }
@@ -182,7 +189,8 @@ impl Locks {
         }
     }
 
-    /// Returns whether a thread has lost a lock of this name, even one that it has given back.
+    /// Returns whether a thread has lost a lock that it had created as `requested`, even if it has
+    /// tried to remove the lock since.
     async fn is_retaking(&self, thread: u32, requested: Option<&str>) -> bool {
         let is_it = |lock: &&Lock| {
             lock.is_lost() && lock.znode().is_some_and(|znode| Some(&*znode.requested) == requested)
@@ -215,8 +223,8 @@ impl Locks {
         condition.applied_to(commit).await
     }
 
-    /// Returns the znodes of held locks, with paths from the real root. A mount that lags has not
-    /// heard yet that another client has broken one.
+    /// Returns the znodes of held locks, with paths that ignore the chroot. A change's multi checks
+    /// them, since the mount may not have heard yet that another client has deleted one.
     fn znodes_of(&self, locks: impl IntoIterator<Item = LockId>) -> Vec<Target> {
         let table = self.queues.table();
         let registry = self.registry();

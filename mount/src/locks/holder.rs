@@ -1,5 +1,5 @@
-//! The holder of a lock. A process acts for a holder if the holder is the process itself or one of its
-//! ancestors. No I/O other than through [`Processes`].
+//! The holder of a lock. A process acts for a holder if the holder is the process itself or one of
+//! its ancestors. No I/O other than through [`Processes`].
 
 mod file;
 
@@ -15,30 +15,34 @@ pub(crate) const PASSING: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Holder {
-    /// The first of these processes that runs: `mkdir` exits, and leaves its lock to the script.
+    /// The lock's creator and its ancestors. The first that still runs is the holder: `mkdir`
+    /// exits, and leaves its lock to the script.
     Nearest(Vec<ProcessId>),
-    /// Every process that has an open file.
+    /// Every process that has a descriptor of this open file, as with flock(2).
     File(LockedFile),
     /// The process that has taken an fcntl(2) lock through an open file.
     Owner(LockedFile, ProcessId),
-    /// One process that has an open file of an earlier mount, which cannot report its last close.
+    /// A process that still has a locked file of a mount process that has ended. No `RELEASE` will
+    /// arrive for that file.
     Orphan(LockedFile, Option<ProcessId>),
 }
 
 /// The result of [`Holder::find`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
-    /// The position of the holder in the lineage.
+    /// How many generations the holder is above the caller: 0 for the caller itself, `None` if it
+    /// is no ancestor.
     pub distance: Option<usize>,
-    /// The final holder. A lost lock does not pass on from it to an ancestor.
+    /// The holder, once it is certain. A lost lock then ends with that process instead of passing
+    /// to an ancestor.
     pub settled: Option<Holder>,
 }
 
 impl Holder {
     pub(crate) const NONE: Holder = Holder::Nearest(Vec::new());
 
-    /// Returns the holder of a znode that the first process of `lineage` creates, and that ends with
-    /// `process`. Two subshells that name their script are two holders.
+    /// Returns the holder of a new lock znode. `lineage` is the creator and its ancestors, and
+    /// `process` is that of `@pid=N`. Two subshells that both use `@pid=$$` are different holders.
     pub(crate) fn of_creator(mut lineage: Vec<ProcessId>, process: Option<ProcessId>) -> Holder {
         const INIT: u32 = 1;
         match process.map(|last| (last, lineage.iter().position(|one| *one == last))) {
@@ -49,7 +53,8 @@ impl Holder {
         Holder::Nearest(lineage)
     }
 
-    /// Returns the holder as the next mount process must look for it.
+    /// Converts a holder for a restarted mount, which does not have the file handles of the earlier
+    /// process.
     pub(crate) fn after_restart(self) -> Holder {
         match self {
             Holder::File(file) => Holder::Orphan(file, None),
@@ -58,7 +63,8 @@ impl Holder {
         }
     }
 
-    /// Returns whether one of the processes to which the lock may pass runs.
+    /// Returns whether the lock's creator, or an ancestor that may inherit the lock, is still
+    /// running.
     pub(crate) fn runs(&self, processes: &dyn Processes) -> bool {
         matches!(self, Holder::Nearest(all) if all.iter().any(|one| processes.runs(*one)))
     }
@@ -67,8 +73,8 @@ impl Holder {
         matches!(self, Holder::Nearest(all) if all.len() == 1)
     }
 
-    /// Returns whether [`Holder::find`] can neither find the holder in a lineage nor settle anything.
-    /// Never waits.
+    /// Returns whether [`Holder::find`] can be skipped: no process of `lineage` can be the holder,
+    /// and there is no holder of a lost lock to determine. Never blocks.
     pub(crate) fn is_foreign(
         &self,
         is_lost: bool,
@@ -86,12 +92,13 @@ impl Holder {
         }
     }
 
-    /// Returns the open file, if [`Holder::find`] needs all others of its inode.
+    /// Returns the open file if the lock belongs to that, and not to a process.
     pub(crate) fn file(&self) -> Option<LockedFile> {
         if let Holder::File(file) = self { Some(*file) } else { None }
     }
 
-    /// Looks among a process and its ancestors for the holder of a lock that exists `since`.
+    /// Looks for the holder in `lineage`, a process and its ancestors. `since` is when the lock was
+    /// taken.
     pub(crate) fn find(
         &self,
         since: Duration,
@@ -104,8 +111,8 @@ impl Holder {
             Holder::Nearest(candidates) => {
                 let runs = |one: &ProcessId| lineage.contains(one) || processes.runs(*one);
                 let holder = candidates.iter().copied().find(runs);
-                // The candidate may be a short-lived `sudo`. Confirm it when it calls, or after
-                // `PASSING`.
+                // The nearest running process may be a short-lived `sudo`. It is the final holder
+                // only once it or a descendant makes a call, or after `PASSING`.
                 let is_creator = holder == candidates.first().copied();
                 let has_passed = !is_creator && processes.now() >= since + PASSING;
                 let is_settled = has_passed || holder.is_none() || distance(holder).is_some();

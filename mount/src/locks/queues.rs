@@ -1,4 +1,5 @@
-//! The queues of file locks at the servers. Each request waits in a [`LockQueue`] as a separate task.
+//! The queues of file locks at the servers. Each request waits in a [`LockQueue`] as a separate
+//! task.
 
 pub(crate) mod take_over;
 
@@ -29,7 +30,8 @@ use take_over::{TakeOverState, Waiter};
 /// The time between checks whether a process has closed a locked file.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a queue probably exists after its use. Servers delete empty ones once a minute.
+/// How long the container znode of a lock queue probably still exists after its use. Servers delete
+/// empty containers once a minute.
 const QUEUE_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The number of queues whose last use is remembered.
@@ -39,7 +41,7 @@ const ENTERED_MAX: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct LockRequest {
     pub key: LockKey,
-    /// The open file that is used.
+    /// The file handle through which the lock is requested.
     pub handle: u64,
     pub range: Range,
     pub mode: LockMode,
@@ -53,14 +55,15 @@ pub struct LockRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Obstacle {
     pub mode: LockMode,
-    /// The PID of its holder, or 0 if that is on another machine.
+    /// The PID of the lock's holder, or 0 if the holder uses another mount.
     pub process: u32,
 }
 
-/// The mount's contenders in all queues. Clones share them.
+/// This mount's contenders: its ephemeral sequential znodes in the queues of file locks. Clones
+/// share the state.
 #[derive(Clone)]
 pub(crate) struct Queues {
-    /// Operations with paths from the real root.
+    /// The tree without the mount's chroot, since all mounts share `/znodefs/locks`.
     tree: Tree,
     shared: Arc<SharedQueues>,
 }
@@ -69,9 +72,9 @@ struct SharedQueues {
     table: Mutex<LockTable>,
     take_over: TakeOverState,
     host: String,
-    /// When queues were last entered, by their paths.
+    /// When this mount last created a contender in each lock queue, by the queue's path.
     entered: Mutex<LruCache<String, Duration>>,
-    /// Lock it after the table.
+    /// Lock order: `table`, then `registry`.
     registry: Arc<Mutex<Registry>>,
     /// Whether missing permissions were logged.
     is_refusal_logged: AtomicBool,
@@ -98,7 +101,7 @@ impl Queues {
         self.shared.table.lock()
     }
 
-    /// Returns the queue of a file. `who` identifies new contenders, after the host.
+    /// Returns the lock queue of a file. New contenders identify themselves as `HOST:who`.
     fn queue(&self, znode_path: &str, who: &str) -> LockQueue<Tree> {
         self.queue_at(lock_path(self.tree.service().chroot(), znode_path), who)
     }
@@ -108,7 +111,7 @@ impl Queues {
         LockQueue::new(self.tree.clone(), events, path, self.identifier(who)).in_container()
     }
 
-    /// Returns how other hosts see a process that is described as `PID:PROGRAM`.
+    /// Turns `PID:PROGRAM` into `HOST:PID:PROGRAM`, by which other hosts identify a holder.
     pub(crate) fn identifier(&self, who: &str) -> String {
         format!("{}:{who}", self.shared.host)
     }
@@ -176,7 +179,8 @@ impl Queues {
             let now = self.tree.now();
             let last = self.shared.entered.lock().put(attempt.queue.path().into(), now);
             let may_be_missing = last.is_none_or(|last| last + QUEUE_LIFETIME < now);
-            // Sent here so that local contenders queue in the order of their requests.
+            // Send the `create` before spawning, so that local contenders queue in the order of
+            // their requests.
             let (entering, listing) = attempt.queue.enter_and_list(request.mode, may_be_missing);
             tokio::spawn(attempt.enter_and_run(entering, listing, result));
         }
@@ -255,7 +259,8 @@ impl Queues {
         });
     }
 
-    /// Asks for every contender that holds a lock, whose deletion a watch would report too late.
+    /// Checks that the znode of each held file lock still exists. After a reconnection, a watch
+    /// would report its deletion too late.
     pub(super) async fn find_broken(&self) -> Result<(), Error> {
         let all = self.table().all_held();
         let asked: Vec<_> =
@@ -284,10 +289,10 @@ impl Queues {
         }
     }
 
-    /// Replaces an exclusive contender with a shared one, unless another exclusive contender would
-    /// get the lock in between. In that case the exclusive one remains, which only delays other
-    /// readers. The owner must wait for this: its next request would conflict with the contender
-    /// that is not in the table.
+    /// Downgrades a lock: replaces its exclusive contender with a shared one, unless a waiting
+    /// writer would get the lock in between. Then the exclusive contender stays, which only delays
+    /// other readers. The owner's call must await this, or its next request would conflict with its
+    /// own second contender.
     async fn weaken(&self, queue: LockQueue<Tree>, key: LockKey, old: LockTicket) {
         let Ok(()) = self.remove_leftovers(false).await else { return };
         let Ok(new) = queue.entered(queue.enter(LockMode::Shared), || false).await else { return };
@@ -301,7 +306,7 @@ impl Queues {
         }
     }
 
-    /// Explains missing permissions, once.
+    /// Converts an error of a lock queue. The first `NoAuth` gets advice for the log.
     fn refusal(&self, queue: &LockQueue<Tree>, error: Error) -> Failure {
         let is_refusal = error.code() == Some(ErrorCode::NoAuth);
         if !is_refusal || self.shared.is_refusal_logged.swap(true, Ordering::Relaxed) {
@@ -327,7 +332,7 @@ struct PendingLock {
     queue: LockQueue<Tree>,
     id: u64,
     request: LockRequest,
-    /// The owner's existing contender.
+    /// In an upgrade to an exclusive lock, the contender of the owner's shared lock.
     shared_before: Option<LockTicket>,
 }
 
@@ -340,7 +345,7 @@ impl PendingLock {
     ) where
         F: Future<Output = Result<LockTicket, Error>>,
     {
-        // A process that waits for a lock also waits for the servers.
+        // A blocking lock request also waits out an outage.
         let is_wanted = || self.request.waiting.is_some() && !result.is_closed();
         match self.queue.entered(entering, is_wanted).await {
             Ok(own) => self.run(own, Some(listing), result).await,

@@ -1,6 +1,6 @@
-//! The locks that programs have taken through this mount: file locks, and znodes with a limited
-//! life. A lost lock stays here: first to fence its holder until that gives it back, and then so that
-//! a late cleanup spares the next holder. No I/O.
+//! The locks that programs have taken through this mount: file locks, and ephemeral or TTL znodes.
+//! A lost lock stays registered: first to fence its holder until that unlocks or removes it, and
+//! then so that the old holder's `rm` does not delete the next holder's znode. No I/O.
 
 mod saved;
 
@@ -19,11 +19,11 @@ use crate::caller::processes::ProcessId;
 use crate::tree::lock_directory::may_be_lock_directory;
 use crate::tree::own_znode::OwnZnode;
 
-/// The maximum number of locks that only guard against late cleanups. Those of znodes that other
-/// clients delete would otherwise accumulate.
+/// The maximum number of unfenced locks, which only keep an old holder from removing the next
+/// holder's znode. They would accumulate if other clients delete the znodes.
 const UNFENCED_MAX: usize = 10_000;
 
-/// The maximum number of such locks at one path.
+/// How many earlier unfenced locks are remembered for one path.
 const OF_PATH_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -51,7 +51,7 @@ impl Fence {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Lock {
-    /// The znode, or the locked file.
+    /// The path of the lock's znode, or of the locked file.
     pub path: String,
     pub holder: Holder,
     /// When the lock was taken, as of `Processes::now`.
@@ -66,7 +66,8 @@ pub(crate) struct Lock {
 
 #[derive(Clone, Debug)]
 pub(crate) enum LockKind {
-    /// With the range that an unlock must cover to give it back.
+    /// An flock(2) or fcntl(2) lock, with the range that an unlock must cover to lift the fence
+    /// after a loss.
     File(LockKey, Range),
     Znode(LockZnode),
 }
@@ -80,7 +81,8 @@ pub(crate) struct LockZnode {
     /// The process of `@pid=N`.
     pub process: Option<ProcessId>,
     pub is_directory: bool,
-    /// False for a file like `member@pid=N` or `quiet@ttl=1h` that was created without `O_EXCL`.
+    /// Whether the znode provides mutual exclusion. False for a file like `member@pid=N` or
+    /// `quiet@ttl=1h` that was created without `O_EXCL`.
     pub excludes: bool,
 }
 
@@ -111,11 +113,12 @@ impl Lock {
         self.fence.is_raised.load(Ordering::Relaxed)
     }
 
-    /// Returns whether a later znode of its path may be the same lock.
+    /// Returns whether a later znode at this lock's path may be the next holder's lock, and not an
+    /// ordinary file.
     fn resembles(&self, found: &Stat) -> bool {
         let is_ephemeral = found.ephemeral_owner.0 != 0 || may_be_lock_directory(found);
         let is_directory = self.znode().is_some_and(|znode| znode.is_directory);
-        // No stat shows a TTL.
+        // A stat does not show a TTL, so after a TTL lock any znode of the same type may be one.
         let may_be_file = self.fence.session.is_none() && found.num_children == 0;
         let may_be_directory =
             found.data_length == 0 || self.fence.session.is_none() && found.num_children > 0;
@@ -123,9 +126,9 @@ impl Lock {
     }
 }
 
-/// Keeps the fenced locks for the next mount process.
+/// Persists the fenced locks, so that a restarted mount still stops their holders.
 pub(crate) trait FenceStore: Send {
-    /// Saves a lock, or forgets it.
+    /// Stores a lock, or removes its record if `lock` is `None`.
     fn put(&mut self, id: LockId, lock: Option<&Lock>);
 }
 
@@ -135,13 +138,14 @@ pub(crate) struct Registry {
     generation: u64,
     session: SessionId,
     locks: BTreeMap<LockId, Lock>,
-    /// The locks of znodes.
+    /// An index by path of the locks that are znodes, without file locks.
     by_path: BTreeSet<(String, LockId)>,
     /// The locks whose holders must not write after a loss.
     fenced: BTreeSet<LockId>,
-    /// The fenced locks that have no PID, each with the process whose end lifts the fence.
+    /// For each lock of a lock area without a PID, the process that took it. The lock is fenced
+    /// until that process exits.
     takers: BTreeMap<LockId, ProcessId>,
-    /// Dropping one of these stops the task that waits for the process of its lock.
+    /// Dropping a lock's sender cancels the task that waits for the lock's process to exit.
     tasks: BTreeMap<LockId, oneshot::Sender<()>>,
     pub store: Option<Box<dyn FenceStore>>,
 }
@@ -206,7 +210,7 @@ impl Registry {
         fence
     }
 
-    /// Makes the lock of a znode that of a process, as if it had been created with `@pid=N`.
+    /// Binds a lock znode to a process, as if it had been created with `@pid=N`.
     pub(crate) fn bind(&mut self, id: LockId, process: ProcessId, holder: Holder, now: Duration) {
         let Some(lock) = self.locks.get_mut(&id) else { return };
         let LockKind::Znode(znode) = &mut lock.kind else { return };
@@ -217,7 +221,7 @@ impl Registry {
         self.save(id);
     }
 
-    /// Leaves the lock of a znode to the session, and fences it while a process runs.
+    /// Makes a lock znode last as long as the session, and keeps it fenced while `taker` runs.
     pub(crate) fn fence_taker(&mut self, id: LockId, taker: ProcessId) {
         let Some(Lock { kind: LockKind::Znode(znode), .. }) = self.get_mut(id) else { return };
         znode.process = None;
@@ -238,7 +242,8 @@ impl Registry {
         }
     }
 
-    /// Returns a lock for another mount process. No format stores the taker, so it ends the lineage.
+    /// Returns a lock for a take-over or a fence file. No format has a field for the entry in
+    /// `takers`, so the holder's list of ancestors is cut off at that process.
     fn exported(&self, id: LockId) -> Lock {
         let mut lock = self.locks[&id].clone();
         if let (Some(taker), Holder::Nearest(all)) = (self.takers.get(&id), &lock.holder) {
@@ -247,7 +252,7 @@ impl Registry {
         lock
     }
 
-    /// Leaves the lock of a znode to the session, as if it had been created with `@eph`.
+    /// Unbinds a lock znode from its process, as if it had been created with `@eph`.
     pub(crate) fn unbind(&mut self, id: LockId) {
         let held = self.get_mut(id).filter(|lock| !lock.is_lost());
         if let Some(Lock { kind: LockKind::Znode(znode), .. }) = held {
@@ -257,14 +262,14 @@ impl Registry {
         }
     }
 
-    /// Returns a channel that closes when a lock ends, or leaves its process.
+    /// Returns a channel that closes when a lock ends, or is unbound from its process.
     pub(crate) fn ended(&mut self, id: LockId) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.tasks.extend(self.locks.contains_key(&id).then_some((id, sender)));
         receiver
     }
 
-    /// Returns the znodes whose deletion must be noticed.
+    /// Returns the paths of the lock znodes that are held, whose deletion the mount must notice.
     pub(crate) fn held_paths(&self) -> impl Iterator<Item = &str> {
         self.all().filter(|it| it.znode().is_some() && !it.is_lost()).map(|it| &*it.path)
     }
@@ -335,8 +340,9 @@ impl Registry {
         self.lose(id);
     }
 
-    /// Records that a local process other than its holder has removed a znode. Without a PID, that may
-    /// be a worker to which the taker has left it.
+    /// Records that a local process other than the holder has removed a lock znode. In a lock area,
+    /// the holder of a lock without a PID is not fenced then: it may have left the cleanup to a
+    /// worker.
     pub(crate) fn removed_by_other(&mut self, id: LockId) {
         if self.takers.contains_key(&id) {
             self.spare_holder(id);
@@ -344,7 +350,8 @@ impl Registry {
         self.lose_znode(id);
     }
 
-    /// Marks a lock as lost without stopping its holder: open files keep a fence that is not raised.
+    /// Marks a lock as lost without stopping its holder: open files keep a fence that is not
+    /// raised.
     fn spare_holder(&mut self, id: LockId) {
         if let Some(lock) = self.get_mut(id) {
             lock.fence = Arc::new(Fence { is_raised: AtomicBool::new(true), ..*lock.fence });
@@ -374,14 +381,14 @@ impl Registry {
         self.at(path).count() > usize::from(self.held(path, found).is_some())
     }
 
-    /// Returns whether the holder of a lost lock must leave `found` alone. That may be its own znode
-    /// on a server that lags.
+    /// Returns whether `id` is a lost lock whose holder must not remove `found`, the znode at its
+    /// path. That includes the holder's own old znode, which a lagging server may still show.
     pub(crate) fn protects(&self, id: LockId, found: &Stat) -> bool {
         self.get(id).is_some_and(|it| it.is_lost() && it.resembles(found))
     }
 
-    /// Returns the held locks of znodes that were created under the same name as a lost one, or were
-    /// renamed to its path.
+    /// Returns the held locks of znodes that were created under the same name as a lost one, or
+    /// were renamed to its path.
     pub(crate) fn retakes(&self, lost: &Lock) -> impl Iterator<Item = &Lock> {
         let requested = lost.znode().map(|znode| &znode.requested);
         let is_retake = move |lock: &&Lock| {
@@ -392,8 +399,8 @@ impl Registry {
         others.into_iter().flatten().filter(is_retake)
     }
 
-    /// Records what was found out about a caller. Returns the fences of its locks, except for lost
-    /// locks that it has taken again.
+    /// Records the holders that a search among a caller's ancestors has found. Returns the fences
+    /// of the caller's locks, except for lost locks that it has taken again.
     pub(crate) fn settle(&mut self, findings: BTreeMap<LockId, Finding>) -> Vec<Arc<Fence>> {
         let distance = |id: &LockId| findings.get(id)?.distance;
         let mut fences = Vec::new();
@@ -405,7 +412,8 @@ impl Registry {
             fences.extend(finding.distance.is_some_and(is_nearest).then(|| lock.fence.clone()));
             let is_over = retaken.is_some() && retaken == finding.distance;
             let Some(lock) = self.get_mut(*id).filter(|lock| lock.is_lost()) else { continue };
-            // A slower search must not pass on a lock whose holder another one has settled.
+            // Searches run concurrently. Once one has pinned a lost lock to a process, a slower one
+            // must not pass it to an ancestor.
             let is_open =
                 |found: &&Holder| **found == Holder::NONE || !lock.holder.is_one_process();
             if let Some(settled) = finding.settled.as_ref().filter(is_open) {

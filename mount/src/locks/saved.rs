@@ -30,7 +30,8 @@ impl Locks {
         deletions.iter().filter_map(|znode| znode.upgrade().as_deref().cloned()).collect()
     }
 
-    /// Returns whether a successor can continue all tasks and this number of pending calls.
+    /// Returns whether the locks are quiesced for a take-over: a successor can continue all
+    /// background tasks, and all `calls` pending requests wait for a file lock.
     pub(crate) fn is_quiet(&self, calls: usize) -> bool {
         let is_outage = !self.tree.is_connected() || self.tree.service().is_read_only();
         Arc::strong_count(&self.background_tasks) == 1
@@ -47,7 +48,8 @@ impl Locks {
         *self.registry.lock() = registry;
     }
 
-    /// Continues the work of a predecessor, and returns the calls to make again.
+    /// Continues a predecessor's file locks and pending deletions. Returns the lock requests to
+    /// restart.
     pub(crate) fn resume(
         self: &Arc<Self>,
         queues: v1::SavedQueues,

@@ -1,5 +1,5 @@
-//! The locks of local processes, and the changes to the cluster's queues that follow from them. A
-//! table without I/O.
+//! The file locks of local processes, and the changes that they require in the lock queues at the
+//! servers. No I/O.
 //!
 //! The kernel defines the owner of a lock: an open file for flock, a process (its table of open
 //! files) for fcntl. Each owner has one contender in a file's queue, which is exclusive or shared
@@ -17,7 +17,7 @@ use crate::formats::{convert, v1};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LockKey {
     pub inode: u64,
-    /// The kernel's number of the owner.
+    /// The `lock_owner` of the FUSE request.
     pub owner: u64,
 }
 
@@ -27,13 +27,13 @@ pub(crate) type Range = (u64, u64);
 /// The action that a lock request requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LockPlan {
-    /// Nothing: the owner's locks already cover it.
+    /// No request to the servers: the owner's contender is strong enough for the range.
     Covered,
-    /// A new contender.
+    /// Create a contender znode, since the owner has none.
     Acquire,
-    /// An exclusive contender that replaces this shared one.
+    /// Create an exclusive contender that replaces this shared one.
     Upgrade(LockTicket),
-    /// Nothing, but a shared contender would now be sufficient.
+    /// The lock is granted, and this exclusive contender can be downgraded to a shared one.
     Weaken(LockTicket),
 }
 

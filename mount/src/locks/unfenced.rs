@@ -1,5 +1,6 @@
-//! Locks such as `NAME@eph`, whose holders may go on writing after a loss. A close that `-o hard` has
-//! kept through the loss must not commit, though: by default it would have failed.
+//! Locks such as `NAME@eph`, whose holders may go on writing after a loss. But if `-o hard` delays
+//! a close during the outage that loses the lock, that close must not commit: without the option it
+//! would have failed.
 
 use std::sync::Arc;
 
@@ -12,9 +13,9 @@ use super::registry::{Fence, Lock, Registry};
 use crate::caller::processes::{ProcessId, inspect};
 use crate::failure::{Result, Unless};
 
-/// Returns whether a process with this lineage works under a lock. That holds for the creator of the
-/// lock and its descendants. `mkdir` leaves the lock to its parent, and to what that starts afterwards.
-/// A further ancestor may be cron or sshd.
+/// Returns whether a process, given with its ancestors, works under an unfenced lock. The lock's
+/// creator and its descendants do. Once a creator such as `mkdir` has exited, so do its parent and
+/// the parent's later children. Further ancestors do not count, since they may be cron or sshd.
 fn works_under(holder: &Holder, lineage: &[ProcessId], runs: impl Fn(ProcessId) -> bool) -> bool {
     let Holder::Nearest(candidates) = holder else { return false };
     let Some(creator) = candidates.first() else { return false };
@@ -25,8 +26,8 @@ fn works_under(holder: &Holder, lineage: &[ProcessId], runs: impl Fn(ProcessId) 
 }
 
 impl Locks {
-    /// Returns whether an unfenced lock is held. `session` is the last one that had a quorum: if it has
-    /// ended, its locks were lost in the present outage, and still count.
+    /// Returns whether an unfenced lock is held. `session` is the last one that had a quorum: if it
+    /// has ended, its locks were lost in the present outage, and still count.
     pub(crate) fn counts_as_held(&self, lock: &Lock, session: SessionId) -> bool {
         !lock.is_lost()
             || lock.fence.session == Some(session) && session != self.tree.live_session()

@@ -1,5 +1,5 @@
-//! Warnings about locks that do not do what a script expects. Scripts repeat their calls, so each
-//! warning appears once a minute for a path.
+//! Warnings about locks that do not do what a script expects. Scripts run in loops, so each warning
+//! appears once a minute for a path.
 
 use znodefs::path::is_within;
 
@@ -8,16 +8,16 @@ use super::registry::LockKind;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Topic {
-    /// A change of another mount's lock in an area.
+    /// An attempt to change a lock that another mount holds in a lock area.
     ForeignLock,
-    /// A creation inside such a lock.
+    /// An attempt to create a file in a lock directory that another mount holds in a lock area.
     ForeignDirectory,
     MisspelledSuffix,
     LockedDirectory,
     RenamedFile,
-    /// A process that has outlived the PID in a lock.
+    /// A background job that runs on after the process whose PID is in the lock has exited.
     Orphan,
-    /// A bind mount of a file that has lost its name.
+    /// A bind mount of a file that was removed or replaced.
     BoundFile,
 }
 

@@ -1,11 +1,12 @@
-//! Tells which processes have one open file of an inode. No I/O other than through [`Processes`].
+//! Infers which processes share a particular open file description. No I/O other than through
+//! [`Processes`].
 
 use std::cmp::Reverse;
 
 use crate::caller::processes::{Opening, ProcessId, Processes, TICK};
 use crate::formats::{convert, v1};
 
-/// An open file through which a lock was taken, or may be.
+/// An open file description that holds a lock, or must be told apart from one that does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LockedFile {
     pub device: Option<u64>,
@@ -15,12 +16,13 @@ pub(crate) struct LockedFile {
 }
 
 impl LockedFile {
-    /// Returns whether the first process of a lineage has this one of `all` open files of its inode.
+    /// Returns whether `lineage[0]` has a descriptor of this open file. `lineage` continues with
+    /// its ancestors, and `all` has every open file of the inode.
     ///
-    /// `/proc` shows how many open files of an inode a process has, but not which. They are among
-    /// those that it has opened or can have inherited: first those of its nearest ancestors, and of
-    /// these the last that was opened or locked before it started. It has no file that another opener
-    /// is seen to keep for itself.
+    /// `/proc` shows how many open files of an inode a process has, but not which. So the files
+    /// that it has opened or can have inherited are ranked: those of the nearest ancestor first,
+    /// and among them the last that was opened or locked before the process started. A file is
+    /// ruled out if its opener is seen not to share it with the process.
     pub(super) fn is_open_in(
         &self,
         processes: &dyn Processes,
@@ -28,7 +30,7 @@ impl LockedFile {
         all: &[LockedFile],
     ) -> bool {
         let process = lineage[0];
-        // Lower is more likely; `None` if the process cannot have the file.
+        // Ranks an open file: the lower, the more likely the process has it; `None` if it cannot.
         let rank = |file: &LockedFile| {
             let user = file.user_among(processes, lineage);
             let times = [file.opening.time, file.locking.time].into_iter();
@@ -52,7 +54,7 @@ impl LockedFile {
         count > 0 && all.iter().filter(is_preferred).count() < count && !is_kept_apart(self)
     }
 
-    /// Returns the position of the first process that has opened or locked the file.
+    /// Returns the index in `lineage` of the nearest process that has opened or locked the file.
     fn user_among(&self, processes: &dyn Processes, lineage: &[ProcessId]) -> Option<usize> {
         lineage.iter().position(|one| {
             let is_by =

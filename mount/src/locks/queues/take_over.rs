@@ -1,6 +1,7 @@
-//! File locks across a take-over. The session stays, so contenders keep their places: a successor
-//! watches those that hold a lock, and makes the calls of those that wait again. It deletes all
-//! others, whose creation or deletion the predecessor has not finished.
+//! File locks across a take-over. The session stays, so contender znodes keep their places in the
+//! queues. The successor watches the contenders that hold a lock, and restarts the requests that
+//! wait. It deletes all other contenders, whose creation or deletion the predecessor has not
+//! finished.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::OnceLock;
@@ -34,21 +35,21 @@ pub(crate) struct Waiter {
 
 #[derive(Default)]
 pub(super) struct TakeOverState {
-    /// The calls that may wait without limit, with their contenders, by ID.
+    /// The blocking lock requests with their contender znodes, by FUSE request ID.
     waiting: Mutex<BTreeMap<u64, (Waiter, Option<LockTicket>)>>,
-    /// The contenders of the predecessor's calls that have not been made again.
+    /// The contender znodes of the predecessor's lock requests that have not been restarted yet.
     inherited: Mutex<BTreeMap<u64, LockTicket>>,
     leftovers: OnceLock<Leftovers>,
 }
 
-/// All contenders of a session but the `kept` ones.
+/// The contender znodes to delete after a take-over: all of `session` except `kept`.
 struct Leftovers {
     session: SessionId,
     kept: HashSet<String>,
     removed: OnceCell<()>,
 }
 
-/// Dropping it ends the wait of a call.
+/// Keeps a lock request listed as waiting, for a take-over, until this value is dropped.
 pub(super) struct Waiting<'a> {
     queues: &'a Queues,
     id: u64,
@@ -61,7 +62,8 @@ impl Drop for Waiting<'_> {
 }
 
 impl Queues {
-    /// Records a call that needs a contender. Also returns the one that a predecessor has made.
+    /// Registers a lock request. Also returns its contender znode if the predecessor has created
+    /// one.
     pub(super) fn begin_waiting(&self, waiter: Waiter) -> (Waiting<'_>, Option<LockTicket>) {
         let take_over = &self.shared.take_over;
         let inherited = take_over.inherited.lock().remove(&waiter.id);
@@ -85,7 +87,8 @@ impl Queues {
         }
     }
 
-    /// Returns the number of calls that wait in their places, or for a server to give them one.
+    /// Returns how many blocking lock requests a successor can continue: those that have a
+    /// contender znode, or all during an outage.
     pub(crate) fn resting_waiters(&self, is_outage: bool) -> usize {
         let waiting = self.shared.take_over.waiting.lock();
         waiting.values().filter(|(_, place)| is_outage || place.is_some()).count()
@@ -98,8 +101,8 @@ impl Queues {
         SavedQueues { session: self.tree.session_id(), table, waiting }
     }
 
-    /// Continues the locks of a predecessor, and returns the calls to make again. `lists_ephemerals`
-    /// tells whether the servers can list those of a session.
+    /// Continues the file locks of a predecessor, and returns the requests to restart.
+    /// `lists_ephemerals` tells whether the servers support `getEphemerals`.
     pub(crate) fn resume(&self, saved: SavedQueues, lists_ephemerals: bool) -> Vec<Waiter> {
         let take_over = &self.shared.take_over;
         let table = LockTable::from_saved(saved.table);
@@ -122,8 +125,9 @@ impl Queues {
         saved.waiting.into_iter().map(|(waiter, _)| Waiter::from_saved(waiter)).collect()
     }
 
-    /// Deletes the contenders that a predecessor has left, once. It must precede each new contender,
-    /// which would look like one of them. Fails during an outage, unless it `waits`.
+    /// Deletes the unused contender znodes of a predecessor, once. Call this before creating a
+    /// contender, which would be mistaken for one of them. Fails during an outage unless `waits` is
+    /// set.
     pub(super) async fn remove_leftovers(&self, waits: bool) -> Result<(), Error> {
         let Some(leftovers) = self.shared.take_over.leftovers.get() else { return Ok(()) };
         loop {

@@ -8,7 +8,8 @@ use crate::formats::{Convert, Map, convert, v1};
 use crate::locks::holder::Holder;
 
 impl Registry {
-    /// Adds a lock that an earlier mount process has stored, and so has lost.
+    /// Adds a lock from a fence file. It counts as lost, since the mount process that held it has
+    /// ended.
     pub(crate) fn restore(&mut self, id: LockId, (path, holder, since, _, kind): v1::StoredLock) {
         self.generation = self.generation.max(id.0);
         let holder = Holder::from_saved(holder).after_restart();
