@@ -49,14 +49,14 @@ use directories::Listings;
 use estale::retries::EstaleRetries;
 use locking::pitfalls::OpenedDirectories;
 
-/// A tree as a file system.
+/// A ZooKeeper tree as a file system: the state that all FUSE operations share.
 pub struct Filesystem {
     pub(crate) tree: Tree,
-    /// The same tree for reads that `-o stale` may answer.
+    /// Like `tree`, but with `-o stale` its reads return the last known state during an outage.
     reads: Tree,
-    /// Reads through the cache, for changes.
+    /// Cached reads on which a change depends, and which `-o stale` therefore never serves.
     reader: Reader,
-    /// Reads through the cache, for programs.
+    /// Cached reads with read-ahead, for the lookups and reads of programs.
     pub(crate) prefetcher: Arc<Prefetcher>,
     pub(crate) cache: Arc<Cache>,
     pub(crate) access: Access,

@@ -34,7 +34,7 @@ pub(crate) mod want {
     }
 }
 
-/// The attributes of a name that does not exist.
+/// The blank attributes on which those of every inode are based.
 const NO_ATTRIBUTES: FileAttr = FileAttr {
     ino: INodeNo(0),
     size: 0,
@@ -63,7 +63,7 @@ pub(super) struct Ownership {
     pub permissions: u16,
 }
 
-/// How the tree is shown, and to whom.
+/// Maps ACLs to owners and modes and back, and checks the access of local users.
 pub(crate) struct Access {
     options: MountOptions,
     identities: ProvedIdentities,
@@ -116,7 +116,8 @@ impl Access {
         !self.identities.is_empty()
     }
 
-    /// Returns whether a chmod may have no effect, since it could not exclude other clients anyway.
+    /// Returns whether a chmod succeeds even if its mode cannot be stored. Without credentials, a
+    /// mode could not exclude other clients anyway.
     pub(super) fn may_drop_modes(&self) -> bool {
         !self.has_credentials() && !self.options.strict_chmod
     }
@@ -147,7 +148,7 @@ impl Access {
         is_directory: bool,
     ) -> Ownership {
         let permissions = match metadata.permissions(is_directory) {
-            // The ACL may have been restricted since.
+            // The ACL may have been restricted since the mode was stored.
             Some(given) => given & self.permitted(metadata, acl, is_directory) & !self.umask,
             None => self.default_permissions(acl, is_directory),
         };
@@ -175,17 +176,18 @@ impl Access {
         0o7000 | owner << 6 | owner << 3 | other
     }
 
-    /// Returns the ACL of a znode with another mode, including the file type. With credentials, the
-    /// ACL itself follows the mode as far as the ACL of its directory allows, and the rest is stored
-    /// in it.
+    /// Returns a znode's ACL after a change to `mode`, which includes the file type. With
+    /// credentials, the ACL's entries express the mode as far as the directory's ACL allows. A mode
+    /// that they cannot show is stored as metadata.
     pub(super) fn with_mode(&self, acl: &[Acl], directory: &[Acl], mode: u32) -> Vec<Acl> {
         let mut metadata = Metadata::of(acl);
         let mut plain = Metadata::without(acl);
         if self.is_private(&plain) && !directory.is_empty() {
-            // A mode that admits others brings the identities of the directory back.
+            // A private znode whose new mode admits others inherits its directory's ACL entries
+            // again.
             plain = self.identities.acl_of_new(&Metadata::without(directory), mode);
         }
-        // What everyone may do already is not taken away.
+        // The directory's ACL limits only new permissions, not those that the znode already grants.
         let allowed = [directory, &plain].concat();
         let changed = self.identities.with_mode(&plain, mode);
         let confined = changed.as_ref().map(|changed| self.identities.confined(changed, &allowed));
@@ -225,14 +227,15 @@ impl Access {
         Ok(self.storable(metadata.stored_in(&acl), &[]))
     }
 
-    /// Returns whether the mount has a role, and an ACL admits only its host.
+    /// Returns whether an ACL admits only this host. That requires a certificate with a role.
     pub(super) fn is_private(&self, acl: &[Acl]) -> bool {
         self.identities.is_private(acl)
     }
 
-    /// Returns the ACL for a znode whose directory had the ACL `before`, and has `directory` after a
-    /// rename or chmod; `None` if it stays. With a role, the znode keeps its mode while it is
-    /// private or below a rule, and is shared again as far as that mode says.
+    /// Returns a znode's new ACL after a rename or chmod has changed the ACL of its directory from
+    /// `before` to `directory`; `None` if the znode's ACL stays. While a znode is private to its
+    /// host or below an access rule it keeps its mode, which decides how far it is shared again
+    /// later.
     pub(super) fn rehomed(
         &self,
         [before, directory]: [&[Acl]; 2],
@@ -247,7 +250,7 @@ impl Access {
             kind | u32::from(self.ownership(acl, is_directory).permissions)
         };
         let mode = match [before, directory, acl].map(|acl| self.is_private(acl)) {
-            // A rule begins below the directory.
+            // The znode is under an access rule that it has not inherited from this directory.
             _ if rule::is_ruled(acl) && !rule::is_ruled(before) => return None,
             _ if rule::is_ruled(acl) || rule::is_ruled(directory) => shown_mode(),
             [true, false, true] => mode?,
@@ -259,7 +262,7 @@ impl Access {
         (new != acl).then_some(new)
     }
 
-    /// Explains once why another host's znode is closed.
+    /// Logs, once, why this host may not read a znode of another host.
     pub(super) fn explain_hidden(&self, path: &str) {
         if self.identities.has_role() && !self.is_hiding_logged.swap(true, Ordering::Relaxed) {
             tracing::warn!(
@@ -271,7 +274,7 @@ impl Access {
         }
     }
 
-    /// Returns the ACL that stands for the directory of the mount's root.
+    /// Returns the ACL that is assumed for the parent directory of the mount's root.
     pub(super) fn above_root(&self) -> Vec<Acl> {
         vec![Acl::world(Permissions::ALL), Role::Writer.acl(Permissions::ALL)]
     }
@@ -332,8 +335,8 @@ impl Access {
         )
     }
 
-    /// Checks a caller's access to a directory. The servers decide for the mount's owner, unless a
-    /// chmod has denied access.
+    /// Checks a caller's access to a directory. For root, and for the mount's owner unless the
+    /// directory has a stored mode, the check is left to the servers.
     pub(super) async fn check_directory(
         &self,
         caller: Caller,

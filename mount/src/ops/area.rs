@@ -1,6 +1,6 @@
-//! Lock areas: directories in which an exclusive creation takes a lock without a suffix, and in which
-//! other mounts leave that lock alone. The lock is an `@eph` file or an `@eph,container` directory,
-//! which [`pid_file`] may turn into an `@pid=` lock.
+//! Lock areas: directories in which an exclusive creation takes a lock without a suffix, and in
+//! which other mounts leave that lock alone. The lock is an `@eph` file or an `@eph,container`
+//! directory, which [`pid_file`] may turn into an `@pid=` lock.
 
 mod pid_file;
 mod renames;
@@ -25,7 +25,7 @@ pub(super) use renames::{
 };
 pub(super) use taker::fence_taker;
 
-/// The remedy for a directory that was not meant as a lock.
+/// The advice for a user whose `mkdir` in a lock area was not meant to take a lock.
 pub(super) const NESTING: &str = "mkdir in a lock area takes a lock: for an area inside an area, \
                                   remove the lock and run 'mkdir -p' or \
                                   'znode locks --create-area PATH'";
@@ -43,8 +43,9 @@ pub(super) fn is_area(fs: &Filesystem, directory: u64) -> bool {
     fs.cache.inodes().get(directory).is_some_and(|it| is_lock_area(&it.znode.acl))
 }
 
-/// Returns whether a thread is seen to create a lock. Its lookup must not fail with `EACCES` for the
-/// private lock of another host, so that the creation can fail with `EEXIST`.
+/// Returns whether `/proc` shows a thread in mkdir(2) or a similar call in a lock area. Its
+/// `LOOKUP` must not fail with `EACCES` for another host's private lock, so that the call can fail
+/// with `EEXIST`.
 pub(super) async fn is_taking_lock(fs: &Filesystem, thread: u32, directory: u64) -> bool {
     is_area(fs, directory)
         && inspect(&fs.locks.processes, move |it| it.only_creates(thread)).await == Some(true)
@@ -54,12 +55,14 @@ fn may_end_with_session(stat: &Stat) -> bool {
     stat.ephemeral_owner.0 != 0 || may_be_lock_directory(stat)
 }
 
-/// Returns the path and the znode of the lock of an area that a znode is, or is a file of.
+/// Returns the lock in a lock area to which a znode belongs: the znode itself, or the lock
+/// directory that contains it.
 fn lock_of(fs: &Filesystem, parent: u64, path: &str, znode: &Znode) -> Option<(String, Znode)> {
     if !may_end_with_session(&znode.stat) {
         return None;
     }
-    // The mark is enough, since this mount may not have heard yet that the directory is an area.
+    // The mark in the lock's ACL is enough: this mount may not have heard yet that the directory is
+    // a lock area.
     if Metadata::of(&znode.acl).has_area_lock_mark || is_area(fs, parent) {
         return Some((path.into(), znode.clone()));
     }
@@ -67,7 +70,8 @@ fn lock_of(fs: &Filesystem, parent: u64, path: &str, znode: &Znode) -> Option<(S
     lock_of(fs, directory.parent, &directory.path, &directory.znode)
 }
 
-/// Needs no transaction, since a script that is refused may try again without a pause.
+/// Finds out which mount's session owns a lock. Sends no transaction, since a script that is
+/// refused may retry in a tight loop.
 async fn keeper_of(fs: &Filesystem, path: &str, stat: &Stat) -> Result<Keeper> {
     if fs.locks.holds(path, stat, None) {
         return Ok(Keeper::ThisMount);
@@ -94,8 +98,9 @@ async fn refusal(fs: &Filesystem, topic: Topic, lock: (String, Znode), remedy: &
     Failure::explained(Errno::EPERM, &path, reason)
 }
 
-/// Fails if a znode in the directory `parent` belongs to a lock that another mount holds in an area.
-/// The change must have this znode as its target, since a successor is not checked.
+/// Fails if a znode in the directory `parent` belongs to a lock that another mount holds in a lock
+/// area. The change must be conditional on this very znode, since a later znode at the same path is
+/// not checked.
 pub(super) async fn check_change(
     fs: &Filesystem,
     parent: u64,
@@ -116,15 +121,16 @@ pub(super) async fn check_inode(fs: &Filesystem, number: u64) -> Result<()> {
     check_change(fs, inode.parent, &inode.path, &inode.znode).await
 }
 
-/// Returns an inode unless it is an ordinary one, whose writes must not pay for areas.
+/// Returns an inode only if its znode may end with a session. This cheap test spares writes to
+/// ordinary files the checks of lock areas.
 fn possible_lock(fs: &Filesystem, number: u64) -> Option<Box<Inode>> {
     let inodes = fs.cache.inodes();
     let inode = inodes.get(number).filter(|it| may_end_with_session(&it.znode.stat))?;
     inode.is_live().then(|| Box::new(inode.clone()))
 }
 
-/// Returns whether a lock directory is one that this mount keeps in an area, even if a local process
-/// has taken it from its holder. Fails if another mount keeps it there.
+/// Returns whether this mount's session owns a lock directory in a lock area, and so may create
+/// files in it, even if a local process has broken the lock. Fails if another mount owns it.
 pub(super) async fn admits_files(fs: &Filesystem, directory: &Inode) -> Result<bool> {
     let Inode { parent, path, znode, .. } = directory;
     let Some(lock) = lock_of(fs, *parent, path, znode) else { return Ok(false) };

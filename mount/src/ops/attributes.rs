@@ -23,7 +23,7 @@ use crate::files::policy::Trigger;
 use crate::metadata::{AttributeChange, Metadata, Times, nanoseconds};
 use crate::tree::{Content, Shape, Znode};
 
-/// `handle` is the open file for ftruncate.
+/// `SETATTR`. `handle` is the file handle of an ftruncate(2).
 pub(crate) async fn setattr(
     fs: &Filesystem,
     caller: Caller,
@@ -34,7 +34,8 @@ pub(crate) async fn setattr(
     fs.access.check_writable()?;
     if let Ok(followed) = fs.cache.live_inode(number) {
         files::prove_rename(fs, number).await?;
-        // If that was no rename, a path means the new file.
+        // If an inferred remote rename has just proved wrong, a call by path must reach the new
+        // file instead of this inode.
         if handle.is_none() {
             in_place(fs, &followed)?;
         }
@@ -42,7 +43,8 @@ pub(crate) async fn setattr(
     let meant = &fs.cache.inode(number)?;
     area::check_inode(fs, number).await?;
     if change.mode.is_some() || change.uid.is_some() || change.gid.is_some() {
-        // The file may live on under a name that the mount has not learnt.
+        // An fchmod(2) after a remote deletion must fail: the file may live on under a name that
+        // the mount does not know.
         let is_lost = meant.lifecycle.is_gone() && !is_by_path(fs, caller, number).await;
         require(!is_lost, Errno::ESTALE)?;
         set_ownership(fs, caller, meant, change).await?;
@@ -52,7 +54,7 @@ pub(crate) async fn setattr(
     }
     let is_deferred = defer_times(fs, caller, number, change)?;
     if !is_deferred && change.size.is_none() && (change.mtime.is_some() || change.atime.is_some()) {
-        // Programs set times last, and a later change of the data would replace them.
+        // Complete a new, empty file now: its `setData` at the close would replace the times.
         for file in fs.files.of(number) {
             if change.mtime.is_some() {
                 file.outdate_times();
@@ -72,8 +74,9 @@ pub(crate) async fn setattr(
     Ok(lookup::seen_by(fs, caller, handle, lookup::getattr(fs, number).await?).await)
 }
 
-/// Returns the open file through which the caller writes a whole value, if no other has changes. Its
-/// commit tells watchers on other mounts that the file is complete, so attributes must not cause it.
+/// Returns the handle through which the caller is writing a whole new value, if no other handle has
+/// changes. A `SETATTR` must not commit that handle, since other mounts would report the file as
+/// complete.
 fn incomplete_file(fs: &Filesystem, caller: Caller, inode: &Inode) -> Option<Arc<FileHandle>> {
     let mut files = fs.files.of(inode.number);
     files.retain(|file| {
@@ -88,7 +91,8 @@ fn incomplete_file(fs: &Filesystem, caller: Caller, inode: &Inode) -> Option<Arc
     (is_callers && is_whole && is_buffered && inode.is_live()).then(|| file.clone())
 }
 
-/// Leaves times to the commit of an incomplete file, and returns whether the file is one.
+/// If the caller is still writing the file, as `cp -p` is, keeps the new times for the commit and
+/// returns true.
 fn defer_times(
     fs: &Filesystem,
     caller: Caller,
@@ -147,7 +151,8 @@ async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
     }
     fs.access.check_owner_or_writer(caller, &inode).await?;
     if fs.tree.is_lock_directory(&inode.path, &inode.znode).await? {
-        // With another version, no mount would recognize it.
+        // Only store the times: mounts recognize a lock directory by its version, which a `setData`
+        // would change.
         let now = Some(TimeOrNow::SpecificTime(fs.cache.wall()));
         let change = AttributeChange { atime: now, mtime: now, ..AttributeChange::default() };
         return Box::pin(set_times(fs, caller, meant, change)).await;
@@ -165,7 +170,7 @@ async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
         }
         None => set.await,
     };
-    // A concurrent change has the same effect.
+    // A version conflict needs no retry: the concurrent write has updated the mtime.
     if let Some(touched) = touched? {
         fs.cache.lock().relay(&inode.path, Relayed::Attributes);
         files.iter().for_each(|file| file.state().moved(stat.version, touched.stat.version));
@@ -174,8 +179,8 @@ async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
     Ok(())
 }
 
-/// Returns the state of a touched znode, if setting its ACL again makes other mounts raise `IN_ATTRIB`
-/// and has no other effect.
+/// Returns the state of a touched znode, if setting its ACL again makes other mounts raise
+/// `IN_ATTRIB` and has no other effect.
 async fn acl_to_repeat(fs: &Filesystem, inode: &Inode) -> Option<Znode> {
     if !fs.tree.service().is_filtered() {
         return None;
@@ -189,7 +194,7 @@ async fn acl_to_repeat(fs: &Filesystem, inode: &Inode) -> Option<Znode> {
     })
 }
 
-/// `chmod` and `chown`. With credentials, the ACL follows the mode.
+/// `chmod` and `chown`. With credentials, the mode also changes the ACL's permissions.
 async fn set_ownership(
     fs: &Filesystem,
     caller: Caller,
@@ -198,7 +203,8 @@ async fn set_ownership(
 ) -> Result<()> {
     let (number, mut inode) = (meant.number, meant.clone());
     if fs.access.has_credentials() && inode.shape.is_directory() && inode.is_live() {
-        // Its entries may change before it does.
+        // The ACLs of the entries may be changed before the directory's, so first check that the
+        // directory is still at this path.
         inode = refresh(fs, meant).await?;
     }
     fs.access.check_ownership_change(caller, &inode, change).await?;
@@ -221,7 +227,8 @@ async fn set_ownership(
         Ok(parent) if !owner.is_root() && owner.is_live() => current_acl(fs, &parent).await?,
         _ => fs.access.above_root().into(),
     };
-    // The real root holds the locks and markers of all hosts.
+    // Never make the entries of ZooKeeper's `/` private: they include the locks and markers of all
+    // hosts.
     let is_real_root = owner.is_root() && fs.tree.service().chroot().is_empty();
     let has_contents = owner.shape.is_directory() && owner.is_live() && !is_real_root;
     let before = owner.znode.acl.clone();
@@ -230,13 +237,15 @@ async fn set_ownership(
     let is_listable = fs.access.ownership(&before, true).permissions & 0o400 != 0;
     let mut contents = (has_contents && changes_privacy)
         .then(|| Box::pin(privacy::adapt_to_chmod(fs, &owner.path, [before, after])));
-    // The contents come first if possible, so that an interrupted call can be repeated.
+    // Adapt the entries before the directory if possible, so that an interrupted chmod can be
+    // retried.
     if let Some(contents) = contents.take_if(|_| is_listable) {
         contents.await?;
     }
     let change = |znode: &Znode| {
         let acl = fs.access.with_ownership(&znode.acl, &directory, type_bits, change);
-        // The times of a new file go along, which saves its commit a request.
+        // Store the pending times of a new file in the same `setACL`, which saves its commit a
+        // request.
         match pending_times.filter(|_| znode.is_unfinished() && *acl != *znode.acl) {
             Some(times) => {
                 Metadata { times: Some(times.of_version(1)), ..Metadata::of(&acl) }.stored_in(&acl)
@@ -280,7 +289,7 @@ async fn set_times(
             None => nanoseconds(old),
         };
         metadata.times = Some(Times {
-            // After a touch, the natural time is correct.
+            // For `UTIME_NOW`, `touch` has already updated the znode's own mtime.
             modified: new(change.mtime.filter(|time| *time != TimeOrNow::Now), modified),
             accessed: new(change.atime, accessed),
             version: znode.stat.version,
@@ -303,9 +312,10 @@ pub(super) async fn store(
     let mut known =
         reported.filter(|it| it.stat.czxid == inode.czxid()).unwrap_or(inode.znode.clone());
     while inode.is_live() {
-        // The ACL may not even be readable.
+        // An empty ACL stands for one that the mount may not read.
         require(!known.acl.is_empty(), Errno::EACCES)?;
-        // The first change of the ACL would make copied times count.
+        // Drop times that a tool has copied with another znode's ACL: any `setACL` would make them
+        // valid.
         let mut own = known.clone();
         let metadata = Metadata::of(&known.acl);
         if metadata.times.is_some_and(|times| times.are_copied(&known.stat)) {
@@ -316,13 +326,15 @@ pub(super) async fn store(
             if std::mem::replace(&mut is_current, true) {
                 break;
             }
-            // No condition of a request shows whether the mount is right.
+            // The cached ACL needs no change, so no conditional request would reveal that it is
+            // outdated. Catch up with the leader and compare again.
             known = refresh(fs, &inode).await?.znode;
             continue;
         }
         let was_set = set_acl(fs, &inode, acl, Some(known.stat.aversion)).await?;
         let now = fs.cache.inode(number)?.znode.stat;
-        // Times are valid for one version of the data.
+        // Stored times are valid for one version of the data, so store them again after a
+        // concurrent write.
         if was_set && (now.version, now.cversion) == (known.stat.version, known.stat.cversion) {
             break;
         }
@@ -337,7 +349,8 @@ pub(super) async fn store(
     Ok(())
 }
 
-/// The mark of a new file means nothing once its data was set.
+/// Returns an ACL without the mark "new file" if the znode's data was set, which makes the mark
+/// meaningless.
 fn without_spent_mark(acl: &[Acl], znode: &Znode) -> Vec<Acl> {
     match Metadata::of(acl) {
         spent if spent.created.is_some() && znode.stat.version != 0 => {

@@ -1,5 +1,5 @@
-//! Adds to lookups, attributes and opens how long the kernel may cache them. The view handles the
-//! changes that events report; the time limits here are for all others.
+//! Adds to the replies for lookups, attributes and opens how long the kernel may cache them. The
+//! view invalidates what watch events report; the timeouts here cover all other changes.
 
 pub(super) mod mkdir_race;
 
@@ -23,7 +23,7 @@ use crate::naming::has_suffix;
 /// Practically unlimited: 34 years.
 const FOREVER: Duration = Duration::from_secs(1 << 30);
 
-/// How long the kernel may cache an answer.
+/// How long the kernel may cache the dentry and the attributes of a reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Validity {
     pub name: Duration,
@@ -33,12 +33,12 @@ pub struct Validity {
 /// The result of a lookup, and how long it may be cached.
 pub enum LookupOutcome {
     Found(LookupReply, Validity),
-    /// The kernel does not cache this.
+    /// `ENOENT`, for which the kernel caches no negative dentry.
     Absent,
 }
 
-/// `LOOKUP`. Only its `ENOENT` tells about the name: that of a creation concerns the directory, whose
-/// successor may have the name.
+/// `LOOKUP`. Only this request's `ENOENT` is cached as the absence of the name. From a creation it
+/// means that the directory is gone, and a later directory at the same path may have the name.
 pub(crate) async fn looked_up(
     fs: &Filesystem,
     caller: Caller,
@@ -53,7 +53,8 @@ pub(crate) async fn looked_up(
     Ok(outcome)
 }
 
-/// A request that finds or creates an entry. `work` returns the entry.
+/// Runs `work`, which finds or creates a directory entry, and adds how long the kernel may cache
+/// the reply.
 pub(crate) async fn entry(
     fs: &Filesystem,
     caller: Caller,
@@ -91,7 +92,7 @@ pub(crate) fn entry_validity(
     number: u64,
 ) -> Validity {
     let view = fs.cache.lock();
-    // What a name with a suffix finds depends on who holds the znode.
+    // A dentry with a suffix is never cached, since its inode depends on who holds the znode.
     let name = name.to_str().filter(|name| !has_suffix(name));
     let name = name.filter(|_| fs.estale_retries.allows_caching(number, fs.tree.now()));
     let name = name.filter(|_| !fs.tree.behavior().fresh);
@@ -134,27 +135,30 @@ pub(crate) async fn stat(
         Some(known) => (known, Duration::ZERO),
         None => attributes(fs, caller, inode, handle).await?,
     };
-    // With a handle, the kernel asks for itself.
+    // A `GETATTR` with a file handle serves the kernel itself, and not a program's stat(2).
     Ok((if handle.is_none() { show_replacement(fs, attributes) } else { attributes }, validity))
 }
 
 /// Lets fstat(2) show that a remote rename has replaced a file: it has no link, and its times are a
 /// second later, since programs compare whole seconds.
 ///
-/// An inode without links would lose its watches. But if the attributes are invalidated during the
-/// request, the kernel only passes the reply to the caller (`fuse_change_attributes`).
+/// The kernel must not store `nlink` 0, or the inode would lose its inotify watches. If the
+/// attributes are invalidated during the request, it only passes the reply to the caller
+/// (`fuse_change_attributes`).
 fn show_replacement(fs: &Filesystem, old: FileAttr) -> FileAttr {
     let number = old.ino.0;
     if !fs.cache.inodes().keeps_old_file(number) {
         return old;
     }
-    // `Cache::forget` may omit it. The kernel has the inode, so it does not fail.
+    // Invalidate directly, since `Cache::forget` may skip the notification. The kernel has the
+    // inode, so this cannot fail.
     let _ = fs.cache.kernel().map(|kernel| kernel.forget(Forget::Attributes(number)));
     let later = |time: SystemTime| time.checked_add(Duration::from_secs(1)).unwrap_or(time);
     FileAttr { nlink: 0, mtime: later(old.mtime), ctime: later(old.ctime), ..old }
 }
 
-/// `GETATTR`, if the caller's last lookup or open answers it. The kernel must not cache the reply.
+/// Serves a `GETATTR` from what the thread's last `LOOKUP` or `OPEN` has just read, if that is
+/// still valid. The kernel must not cache the reply.
 pub(crate) async fn known_attributes(
     fs: &Filesystem,
     caller: Caller,
@@ -166,7 +170,8 @@ pub(crate) async fn known_attributes(
         .map(|act| fs.recent.take(caller.thread, act, inode, fs.tree.now()));
     let is_known = {
         let view = fs.cache.lock();
-        // Also with `-o nocache`, since the same stat(2) has asked the servers.
+        // This holds even with `-o nocache`, since the `LOOKUP` of the same stat(2) has asked the
+        // servers.
         looked.is_some_and(|asked| view.is_unchanged(asked, inode))
             || opened.is_some_and(|asked| view.is_current(asked, inode))
     };
@@ -189,7 +194,8 @@ pub(crate) async fn attributes(
     Ok((attributes, attributes_validity(fs, &fs.cache.lock(), asked, inode)))
 }
 
-/// Records an open, for the fstat(2) after it. That is independent of the lookup before it.
+/// Runs an open and records it, so that the thread's next fstat(2) can reuse its attributes and not
+/// those of the earlier `LOOKUP`.
 async fn end_with_open<T>(
     fs: &Filesystem,
     caller: Caller,
@@ -221,7 +227,7 @@ pub(crate) async fn open(
     end_with_open(fs, caller, inode, open).await
 }
 
-/// `CREATE`. The name and the attributes share one validity.
+/// `CREATE`. The dentry and the attributes share one timeout.
 pub(crate) async fn create(
     fs: &Filesystem,
     caller: Caller,
@@ -245,7 +251,8 @@ pub(crate) async fn opendir(
         if !fs.tree.is_connected()
             && !lookup::has_seen_more(fs, fs.cache.lock().announced(), &inode)
         {
-            // The known state must not answer a getattr after the reconnection.
+            // This open has asked no server, so a `GETATTR` after the reconnection must not reuse
+            // its attributes.
             fs.cache.lock().record(Outcome::AnsweredFromMemory);
         } else if fs.cache.lock().may_be_deleted(&inode.path) {
             lookup::getattr(fs, number).await?;

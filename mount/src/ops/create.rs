@@ -28,7 +28,7 @@ use crate::naming::suffix::{Suffix, SuffixError};
 use crate::naming::{self, FileName, NameError, flags};
 use crate::tree::{Content, Shape, Target, Znode};
 
-/// A requested znode.
+/// A file, directory or symbolic link that a program asks to create.
 struct NewFile<'a> {
     directory: Inode,
     /// The name that the program has used.
@@ -39,13 +39,13 @@ struct NewFile<'a> {
     mode: u32,
     data: Option<Bytes>,
     exclusive: bool,
-    /// Whether the program goes on to write it.
+    /// Whether the creating call also opens the file for writing.
     is_written: bool,
     /// Whether `suffix` comes from a lock area.
     is_area_lock: bool,
-    /// Whether it becomes a lock area, like its directory.
+    /// Whether the new directory becomes a lock area, like its parent.
     is_area: bool,
-    /// The directory, as the condition of the creation.
+    /// The parent znode, which the creating multi checks.
     parent: Target,
 }
 
@@ -85,8 +85,8 @@ impl NewFile<'_> {
         self.mode & libc::S_IFMT == libc::S_IFDIR
     }
 
-    /// Makes an exclusive creation without a suffix a lock if its directory is a lock area, unless the
-    /// program excludes no other process.
+    /// Turns an exclusive creation without a suffix into a lock if its directory is a lock area.
+    /// Commands such as `mkdir -p`, which accept an existing name, take no lock.
     async fn follow(&mut self, caller: Caller, directory: &Znode) {
         let is_in_area = is_lock_area(&directory.acl);
         self.is_area_lock =
@@ -151,7 +151,7 @@ pub(crate) async fn mknod(
     create_unopened(fs, caller, NewFile::new(directory, name, mode, Some(Bytes::new()))?).await
 }
 
-/// Creates a znode with the target as its data and the type in its mode.
+/// Creates a symbolic link: a znode with the target as its data, and `S_IFLNK` in its stored mode.
 pub(crate) async fn symlink(
     fs: &Filesystem,
     caller: Caller,
@@ -159,7 +159,7 @@ pub(crate) async fn symlink(
     target: Bytes,
 ) -> Result<LookupReply> {
     let directory = directory_to_change(fs, caller, parent).await?;
-    // The mode applies to other clients: only the owner may change the target.
+    // Not 777: the mode determines the ACL, and only the owner may change the link's target.
     let mode = libc::S_IFLNK | 0o755;
     create_unopened(fs, caller, NewFile::new(directory, name, mode, Some(target))?).await
 }
@@ -233,14 +233,15 @@ pub(crate) async fn create(
     Ok((entry, opened))
 }
 
-/// tar(1) opens every file with `O_NOCTTY|O_NONBLOCK`, in case it is a device or a FIFO. Its name counts
-/// too, since openat2(2) and Yama hide the flags.
+/// Returns whether a caller passes `O_NONBLOCK` only in case the file is a device or a FIFO, as
+/// tar(1) does along with `O_NOCTTY`. The program's name counts too, since openat2(2) and Yama hide
+/// the flags.
 fn guards_against_devices(caller: Caller) -> bool {
     caller.program() == Program::Tar || caller.opens_with_noctty()
 }
 
-/// Adds what the open flags request. The program may have meant something else, so its first
-/// request is logged.
+/// Adds the kind of znode that open flags request, such as ephemeral for `O_NOATIME`. A program may
+/// pass the flags for their usual meaning, so its first use is logged.
 async fn apply_flags(
     fs: &Filesystem,
     caller: Caller,
@@ -294,8 +295,8 @@ fn check_spelling(fs: &Filesystem, NewFile { directory, requested, .. }: &NewFil
     Ok(())
 }
 
-/// Like [`create_znode`], for a directory that may be a lock area. The mount may not have heard of
-/// that yet, so the creation is conditional on the directory's ACL.
+/// Like [`create_znode`], but takes a lock if the directory is a lock area. The cached ACL may not
+/// show that yet, so the creation is conditional on the version of the directory's ACL.
 async fn create_in_place(
     fs: &Filesystem,
     caller: Caller,
@@ -321,7 +322,7 @@ async fn create_in_place(
     create_znode(fs, caller, new).await
 }
 
-/// Returns `None` if the znode exists.
+/// Creates the znode and its inode. Returns `None` if the znode exists.
 async fn create_znode(
     fs: &Filesystem,
     caller: Caller,
@@ -351,7 +352,7 @@ async fn create_znode(
     let asked = fs.cache.moment();
     let _arrival = fs.cache.begin_arrival();
     let creation = async {
-        // A lock directory ends with the session that holds it.
+        // A file in a lock directory must be created in the session that holds the lock.
         let session = (kind != *suffix).then(|| fs.tree.live_session());
         loop {
             match fs
@@ -396,7 +397,8 @@ async fn create_znode(
     Ok(Some(NewEntry { entry, inode, znode }))
 }
 
-/// Returns the holder of a new lock for its ACL, and its name if that must be stored elsewhere.
+/// Returns the holder's name for the ACL of a new lock. On Apache ZooKeeper that is a placeholder,
+/// and the second result is the real name, to be stored in another znode.
 async fn name_holder(
     fs: &Filesystem,
     caller: Caller,
@@ -414,8 +416,8 @@ async fn name_holder(
     }
 }
 
-/// Returns the ACL that a directory hands down. What a mount with credentials creates must not be
-/// more public than its directory is now.
+/// Returns the ACL that new entries inherit from a directory. A mount with credentials needs the
+/// current one, so that it creates nothing more public than the directory is now.
 pub(super) async fn current_acl(fs: &Filesystem, directory: &Inode) -> Result<Arc<[Acl]>> {
     if !fs.access.has_credentials() {
         return Ok(directory.znode.acl.clone());

@@ -23,7 +23,7 @@ use crate::tree::{Shape, Tree};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListingValidity {
     None,
-    /// Only a new listing, since the cached one may be outdated.
+    /// The kernel drops its cached listing, which may be outdated, and caches the new one.
     New,
     /// Use the cached listing.
     Kept,
@@ -33,7 +33,8 @@ struct OpenDirectory {
     inode: u64,
     /// Refreshed when a program reads from the start.
     listing: tokio::sync::Mutex<Option<DirectoryListing>>,
-    /// Whether the kernel caches what it reads through this handle, and when that was read.
+    /// Whether the kernel caches the listing that it reads through this handle. `given` is the
+    /// moment of that listing.
     is_kept: bool,
     given: Mutex<Option<Moment>>,
 }
@@ -76,7 +77,8 @@ impl Listings {
             let replies = view.replies();
             replies.may_keep(replies.moment(), &directory.path) && view.is_reported(directory)
         });
-        // The kernel may cache a listing that another reader is receiving at any time.
+        // An outdated listing that another handle is still reading may enter the kernel's cache at
+        // any time.
         let others = self.open.of(directory.number);
         let is_kept = is_reported
             && !self.tree.behavior().fresh
@@ -103,10 +105,10 @@ impl Listings {
             .is_some_and(|(taken, inode)| self.is_stale(taken, &inode))
     }
 
-    /// Passes entries from an offset to `add` until it returns that the buffer is full. Offset 0
-    /// refreshes the names. At the end it returns the directory if the listing is already
-    /// outdated: the kernel must forget it after it has received the answer. With `-o hard` it
-    /// times out only before the first entry, so that the call can be repeated.
+    /// `READDIR`: passes the entries from `offset` to `add` until that reports a full buffer.
+    /// Offset 0 refreshes the listing. At the end of an outdated listing, returns the directory's
+    /// inode, whose cache must be invalidated after the reply. With `-o hard`, times out only
+    /// before the first entry, so that the request can be retried.
     pub(crate) async fn read(
         &self,
         handle: u64,
@@ -194,7 +196,8 @@ impl Listings {
         let view = self.cache.lock();
         children.retain(|name| !view.is_hidden(&directory.path, name));
         drop(view);
-        // A file may have taken the directory's name.
+        // List `@data` only if the znode is still this directory, and not a later file at the same
+        // path.
         let has_data = stat.data_length > 0 && (directory.is_root() || directory.is(&stat));
         let (listing, unshown) = DirectoryListing::new(children, has_data, directory.is_root());
         if let Some(first) = unshown.first()
@@ -249,7 +252,7 @@ impl Listings {
         let Some(closed) = self.open.remove(handle) else { return };
         self.cache.lock().directory_opened_or_closed(closed.inode, false);
         if self.gives_old_listing(&closed) {
-            // The kernel may have cached it after a newer one.
+            // The kernel may have cached this handle's outdated listing after a newer one.
             self.cache.lock().record(Outcome::Listed(closed.inode, None));
         }
     }

@@ -1,8 +1,8 @@
 //! Requests about inodes that another client has renamed or removed.
 //!
-//! A runs `mv f f.bak`, and then B runs `echo new > f`. The kernel on B may still have the name `f`,
-//! and its request names only the inode. A descriptor must follow that inode, but a path must not. So
-//! the request gets `ESTALE`, and the kernel resolves the path again.
+//! A runs `mv f f.bak`, and then B runs `echo new > f`. The kernel on B may still have the dentry
+//! `f`, and its request names only the inode. A descriptor must stay with that inode, but a path
+//! must not. So the request is *refused* with `ESTALE`, and the kernel resolves the path again.
 //!
 //! [`policy`] decides which requests are refused. This file gathers its inputs and acts on it.
 
@@ -36,11 +36,12 @@ use retries::{EstaleRetry, Purpose, Reached};
 /// The maximum number of attempts while others rename or replace the file of a change.
 const ATTEMPTS_MAX: usize = 100;
 
-/// The waiting thread may itself hold the lock of a directory, which the expiry needs.
+/// How long an `ESTALE` reply waits for old dentries to expire. The limit prevents a deadlock if
+/// the calling thread holds a directory's lock, which the expiry needs.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// A request of the kernel, with the repetition that its thread had when it arrived. Neither the time
-/// that it takes nor a later refusal of another caller with thread 0 changes that.
+/// Decides on `ESTALE` for one FUSE request. Holds a copy of the thread's ESTALE retry from the
+/// request's arrival, which neither a slow request nor another caller with thread ID 0 can change.
 pub(crate) struct EstaleCheck<'a> {
     fs: &'a Filesystem,
     caller: Caller,
@@ -53,7 +54,8 @@ impl EstaleCheck<'_> {
         EstaleCheck { fs, caller, time: fs.tree.now(), retry: fs.estale_retries.of(caller.thread) }
     }
 
-    /// Makes a call that changes nothing.
+    /// Runs a read-only request, or fails with `ESTALE` if it may have come through an outdated
+    /// dentry.
     pub(crate) async fn read<T, F: Future<Output = Result<T>>>(
         &self,
         request: Request,
@@ -61,7 +63,8 @@ impl EstaleCheck<'_> {
         call: impl Fn() -> F,
     ) -> Result<T> {
         let was_removed = has_lost_its_name(self.fs, inode);
-        // A refusal is wrapped, since it must not pass for a znode that the call has missed.
+        // The policy's `ESTALE` is wrapped in `Ok`, or it would be retried here like a read that a
+        // rename has overtaken.
         let attempt = || async {
             match self.check(request, inode, self.name(request, inode), &[inode]).await {
                 Ok(()) => call().await.map(Ok),
@@ -86,7 +89,8 @@ impl EstaleCheck<'_> {
         result
     }
 
-    /// Makes a change in or of these inodes, which hits what its path names now.
+    /// Runs a change of these inodes or of their entries. Fails with `ESTALE` if the caller's path
+    /// may lead to other inodes by now.
     pub(crate) async fn change<T, F: Future<Output = Result<T>>>(
         &self,
         request: Request,
@@ -94,7 +98,8 @@ impl EstaleCheck<'_> {
         call: impl Fn() -> F,
     ) -> Result<T> {
         let fs = self.fs;
-        // The repetition of a rename may have reached one directory, and begin at the other.
+        // The ESTALE retry of a rename may have looked up only one of its two directories, and
+        // start its other path at the second. One is enough to recognize the retry.
         let suspect = inodes.iter().filter(|it| self.name(request, **it) != Name::Current);
         if let Some(&inode) = suspect.max_by_key(|it| self.is_retried(request, **it)) {
             self.check(request, inode, self.name(request, inode), inodes).await?;
@@ -113,8 +118,8 @@ impl EstaleCheck<'_> {
                 result = attempt;
                 break;
             };
-            // The call finds an entry of its directory itself. A refusal only keeps the kernel from
-            // taking the inode that it has found for the removed one.
+            // If only an entry of the directory is outdated, the next attempt finds the new one by
+            // name. `ESTALE` then only keeps the kernel from treating the wrong inode as removed.
             let is_entry = !inodes.contains(&inode);
             if !(inode == NO_INODE || is_entry && self.purpose() > Some(Purpose::Read)) {
                 self.check(request, inode, Name::Old, inodes).await?;
@@ -133,7 +138,8 @@ impl EstaleCheck<'_> {
         let outcome = cacheable::looked_up(fs, caller, (parent, name), lookup).await?;
         let is_current = was_current && self.name(Request::Change, parent) == Name::Current;
         if !is_current && fs.tree.now() > self.time + LATE_REQUEST / 2 {
-            // The request that completes the call must still find the doubt.
+            // This `LOOKUP` was slow. Extend the time during which the directory counts as reached
+            // by an old dentry, so that the system call's last request still gets `ESTALE`.
             fs.cache.lock().record(Outcome::ReachedByOldName(parent));
         }
         let is_sound = is_current || self.reached(parent).is_some();
@@ -152,13 +158,14 @@ impl EstaleCheck<'_> {
             let checked = self.check(Request::NewName, found, Name::Old, &[]).await;
             checked.inspect_err(|_| fs.forget(found, 1))?;
         }
-        // Without cached attributes, a stat(2) through an old name sends a request too.
+        // Without cached attributes, a stat(2) through an old dentry sends a `GETATTR`, which can
+        // get `ESTALE`.
         let validity = if is_current && !is_retrying { validity } else { Validity::default() };
         Ok(LookupOutcome::Found(entry, validity))
     }
 
-    /// Looks a name up. For a repeated open it also reads the file, which a second `mv t f` could
-    /// take away before the open arrives.
+    /// Looks a name up. In the ESTALE retry of an open it also reads the value, which a second
+    /// remote `mv t f` could replace before the `OPEN` arrives.
     async fn find(&self, parent: u64, name: &OsStr) -> Result<LookupReply> {
         let EstaleCheck { fs, caller, .. } = *self;
         let opens = self.purpose().is_some() && self.retry.files.iter().any(|it| name == &**it);
@@ -175,13 +182,14 @@ impl EstaleCheck<'_> {
                     return Ok(entry);
                 }
                 Ok(None) if attempts.next().is_some() => fs.forget(number, 1),
-                // The open gets that error itself.
+                // Ignore a failed read here: the `OPEN` gets the error itself.
                 _ => return Ok(entry),
             }
         }
     }
 
-    /// Makes a lookup find what needs no further attempt. Returns false if it cannot.
+    /// Brings the mount up to date for a lookup of an ESTALE retry, since Linux retries only once.
+    /// Returns false if that is impossible.
     async fn prepare_retry(&self) -> bool {
         let fs = self.fs;
         // In an outage, a read is answered from memory.
@@ -193,14 +201,16 @@ impl EstaleCheck<'_> {
         }
         let suspect = fs.cache.lock().proofs().unproven();
         for number in suspect {
-            // The call itself gets the error of a file that it needs.
+            // Ignore errors: if the system call needs this file, its own request gets them.
             let _ = files::prove_rename(fs, number).await;
         }
         true
     }
 
-    /// If Linux 6.12 has the entry, it takes `ESTALE` for its absence (`fuse_dentry_revalidate`) and
-    /// goes on in the same directory. That must not pass for a repetition.
+    /// Decides whether a `LOOKUP` that finds nothing in a renamed or removed directory gets
+    /// `ESTALE`. After a rename it does not if the kernel may have the entry's dentry: Linux 6.12
+    /// would only drop that (`fuse_dentry_revalidate`) and look in the same directory again, which
+    /// the mount would mistake for the ESTALE retry.
     async fn check_absence(&self, parent: u64, entry: &OsStr) -> Result<()> {
         let name = self.name(Request::Absent, parent);
         let may_have_entry =
@@ -211,7 +221,7 @@ impl EstaleCheck<'_> {
         self.check(Request::Absent, parent, name, &[parent]).await
     }
 
-    /// `OPEN`. Only a repetition opens a removed file.
+    /// `OPEN`. Only an ESTALE retry may open a removed file.
     pub(crate) async fn open(&self, inode: u64, flags: i32) -> Result<Opened> {
         let _pending = files::PendingOpen::begin(self.fs, inode);
         let is_removed = || self.fs.cache.live_inode(inode).is_err();
@@ -233,23 +243,25 @@ impl EstaleCheck<'_> {
         let is_held = self.reached(inode) == Some(Reached::Removed);
         let is_fresh = fs.tree.behavior().fresh;
         match self.retry.values.get(&inode) {
-            // A program may have seen a newer one.
+            // Prefer the last cached content to the value from the retry's lookup, since a program
+            // may have seen the newer one.
             Some(_) if !is_fresh && fs.cache.lock().last_content(&removed).is_some() => {}
             Some(value) => fs.cache.lock().keep_removed(&removed, value.clone()),
             None if is_held || !is_fresh => {}
-            // What was last read of it may be older than the call.
+            // With `-o fresh`, the cached content will not do: it may be older than this open(2).
             None if mode.read => self.refuse_if(Refuse::Always, request, inode, &[inode]).await?,
             None => require(removed.lifecycle.is_superseded(), Errno::ENOENT)?,
         }
         let opened = files::open_removed(fs, caller, inode, flags).await;
         if opened.as_ref().is_err_and(|it| it.errno() == Errno::ESTALE) {
-            // Its value is unknown. The repetition may have been that of another call.
+            // The removed file's value is unknown. The recorded ESTALE retry may belong to an
+            // earlier system call, so prepare for a new one.
             self.refuse_if(Refuse::Always, request, inode, &[inode]).await?;
         }
         opened
     }
 
-    /// `OPENDIR`. Only a repetition opens a removed directory.
+    /// `OPENDIR`. Only an ESTALE retry may open a removed directory.
     pub(crate) async fn opendir(&self, inode: u64) -> Result<(u64, ListingValidity)> {
         let (handle, validity) = cacheable::opendir(self.fs, self.caller, inode).await?;
         if has_lost_its_name(self.fs, inode) && self.reached(inode).is_none() {
@@ -283,8 +295,9 @@ impl EstaleCheck<'_> {
 
     fn name(&self, request: Request, inode: u64) -> Name {
         let Filesystem { cache, tree, .. } = self.fs;
-        // With `-o fresh`, each name of a path was right during the call. In an outage, the
-        // repetition of a read would learn nothing.
+        // A dentry that has just expired does not matter with `-o fresh`, which looks up each
+        // component during the call. Nor does it for a read in an outage, whose ESTALE retry would
+        // learn nothing.
         let is_change = matches!(request, Request::Change | Request::SetAttributes);
         let matters = || !tree.behavior().fresh && (is_change || tree.is_connected());
         let view = cache.lock();
@@ -344,11 +357,11 @@ impl EstaleCheck<'_> {
         };
         let reached: Vec<_> = named.iter().map(reached).collect();
         fs.estale_retries.begin(thread, purpose, reached, fs.tree.now());
-        // With `allow_other`, an open begins with a request for the attributes.
+        // With `allow_other`, an open(2) begins with a `GETATTR` for the kernel's permission check.
         if let Ok(file) = fs.cache.inode(inode)
             && (request == Request::Open || request == Request::Attributes && !file.is_live())
         {
-            // A renamed inode gets its new name later.
+            // Expect both names: a remote rename updates the inode's `path` before its `name`.
             for name in [&*file.name, path::name(&file.path)] {
                 fs.estale_retries.expect_open(thread, name);
             }
@@ -356,7 +369,8 @@ impl EstaleCheck<'_> {
         Err(Errno::ESTALE.into())
     }
 
-    /// Waits until the kernel has no old names, so that the thread can use none after its refusal.
+    /// Waits until the kernel has expired the dentries that remote renames have outdated, so that
+    /// the ESTALE retry cannot use them.
     async fn wait_for_expiry(&self, request: Request, inode: u64, named: &[u64]) {
         let Filesystem { cache, tree, .. } = self.fs;
         let parent = cache.inodes().get(inode).map_or(inode, |it| it.parent);
@@ -365,7 +379,8 @@ impl EstaleCheck<'_> {
             Request::NewName => return,
             _ => &[],
         };
-        // Another caller with thread 0 would pass for the repetition, also by a removed name.
+        // Callers with thread ID 0 share one ESTALE retry. Wait for the dentries of removed files
+        // too, or another such caller could use one and pass for the retry.
         let shared = (self.caller.thread == 0).then_some(parent);
         let is_pending = || {
             let view = cache.lock();

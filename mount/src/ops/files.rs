@@ -34,11 +34,11 @@ pub struct Opened {
     pub handle: u64,
     /// Whether the file has its own cursor instead of the kernel's position.
     pub is_stream: bool,
-    /// Whether closes matter, for a commit or for fcntl(2) locks.
+    /// Whether the kernel must send `FLUSH` at each close, for a commit or for fcntl(2) locks.
     pub needs_flush: bool,
 }
 
-/// An `OPEN` that is under way, until this is dropped.
+/// Counts an `OPEN` of an inode as under way, until this value is dropped.
 pub(super) struct PendingOpen<'a>(&'a Filesystem, u64);
 
 impl PendingOpen<'_> {
@@ -54,7 +54,8 @@ impl Drop for PendingOpen<'_> {
     }
 }
 
-/// Commits the open files of an inode that a thread's call requires.
+/// Commits those handles of an inode that the policy selects for `trigger`. `named` is the handle
+/// of the request.
 pub(crate) async fn commit(
     fs: &Filesystem,
     trigger: Trigger,
@@ -73,7 +74,8 @@ pub(super) async fn process_of(fs: &Filesystem, caller: Caller) -> u32 {
     }
 }
 
-/// Checks the session, permissions and znode, so that errors appear here.
+/// `OPEN`. Checks the session, the permissions and the znode, so that open(2) fails and not a later
+/// read or close.
 pub(crate) async fn open(
     fs: &Filesystem,
     caller: Caller,
@@ -85,7 +87,8 @@ pub(crate) async fn open(
     unread::reopened(fs, caller, number, writes);
     loop {
         let (opened, found) = try_open(fs, caller, number, flags).await?;
-        // A rename since then has found no open file, and has left the inode to the new file.
+        // A remote `mv new f` during this open saw no handle of `f`, and so gave the inode to the
+        // new file. Open again to get the new value.
         let is_overtaken = |now: &Inode| now.is_live() && now.replaced_at() > found;
         if fs.cache.inodes().get(number).is_some_and(is_overtaken) {
             fs.files.remove(opened.handle).inspect(|file| closed(fs, file));
@@ -98,7 +101,7 @@ pub(crate) async fn open(
     }
 }
 
-/// Also returns the last transaction that the open file includes.
+/// Makes one attempt to open a file. Also returns the zxid as of which the handle shows the file.
 async fn try_open(
     fs: &Filesystem,
     caller: Caller,
@@ -125,9 +128,10 @@ async fn try_open(
     if !mode.is_plain_read() {
         inode = Box::pin(refresh(fs, &meant)).await?;
     }
-    // A request for an ephemeral file must not write that of another holder.
+    // `echo x > f@eph` must not write the ephemeral file of another holder.
     require(!(mode.write && is_of_other_holder(&inode)), Errno::EEXIST)?;
-    // `O_RDWR` may only be for a file lock, so its writes are refused instead.
+    // Another mount's lock in a lock area may be opened with `O_RDWR`, which a program may need
+    // only for a file lock. Its writes are refused instead.
     if mode.truncate || !mode.read {
         area::check_inode(fs, number).await?;
     }
@@ -151,7 +155,8 @@ async fn try_open(
             let length = inode.length();
             inode = update_inode(fs, &inode, znode).await.ok_or(Failure::Outdated(number))?;
             if inode.length() != length {
-                // The event may arrive later, and fstat must not return the old length until then.
+                // The watch event may arrive later, and fstat(2) must not return the old length
+                // until then.
                 fs.cache.lock().caches().forget_attributes(&inode.path);
             }
             content.map(Value::of)
@@ -160,7 +165,7 @@ async fn try_open(
     fs.access.check(caller, &inode, want::to_open(flags)).await?;
     if let Some(Value { data, .. }) = content.as_ref().filter(|_| mode.read)
         && data.len() > inode.shortest
-        // Otherwise that must wait for the leases of other readers.
+        // While other readers have leases on the page cache, `i_size` must not change here.
         && fs.cache.paged.get(number).is_none()
     {
         extend_for_reader(fs, caller, number, data).await;
@@ -177,7 +182,8 @@ async fn try_open(
     Ok((opened, inode.existed_at().max(meant.replaced_at())))
 }
 
-/// Ends the doubt about a rename that an inode has followed, before a call acts on its new znode.
+/// If an open inode has moved with a remote rename that the mount has only inferred, checks that
+/// the new znode has the old file's data. If it does not, the inode counts as deleted.
 pub(super) async fn prove_rename(fs: &Filesystem, number: u64) -> Result<()> {
     if !fs.cache.lock().proofs().is_unproven(number) {
         return Ok(());
@@ -200,13 +206,14 @@ pub(super) async fn prove_rename(fs: &Filesystem, number: u64) -> Result<()> {
     Ok(())
 }
 
-/// Gives the kernel the length of a reader's value, unless a writer's mappings depend on another.
+/// Raises `i_size` to the length of a reader's value, unless a writer's mappings depend on another
+/// length.
 pub(crate) async fn extend_for_reader(fs: &Filesystem, caller: Caller, number: u64, value: &[u8]) {
     let length = value.len();
     let future = fs.files.future_length(number, length);
     if future == length || fs.files.length_seen_by(caller, None, number, length).await == length {
         fs.cache.extend(number, value).await;
-        // A writer's next fstat(2) restores its own length.
+        // A writer's next fstat(2) sets `i_size` back to the length with its buffered changes.
         fs.cache.truncated(number, future);
     }
 }
@@ -225,7 +232,7 @@ async fn content_to_open(
                 tree.complete(&inode.path, content.stat, null_data, Some(&inode.znode), None);
             Ok((znode.await?, Some(content)))
         }
-        // If the file may be written but not read, changes apply to any value.
+        // A file that may be written but not read is opened without its value.
         Err(failure) if failure.code() == Some(ErrorCode::NoAuth) && !mode.read => {
             Ok((fs.tree.fetch(&inode.path, Some(&inode.znode)).await?, None))
         }
@@ -293,7 +300,7 @@ pub(super) fn add(fs: &Filesystem, inode: &Inode, mut file: OpenFile) -> Opened 
     Opened { handle: fs.files.insert(inode.number, file), is_stream, needs_flush }
 }
 
-/// Ends what [`add`] has begun, after the file's last commit.
+/// Tells the view that a handle from [`add`] is gone. Call this after the handle's last commit.
 pub(crate) fn closed(fs: &Filesystem, file: &FileHandle) {
     let is_write_only = !file.state().mode().read;
     fs.cache.lock().replacements().file_closed(file.inode, is_write_only);
@@ -316,7 +323,8 @@ pub(crate) async fn read(
     file.check_lock(fs.tree.session_id())?;
     let others = fs.files.of(file.inode).into_iter().filter(|it| !std::ptr::eq(&**it, file));
     others.for_each(|other| other.value_seen());
-    // tail(1) reads only up to the length that it has seen, and so never gets the end of the file.
+    // tail(1) reads only up to `st_size`, and so never gets the empty read after which a handle
+    // fetches a new value.
     if file.state().ends_at(offset) {
         read_appends(fs, file, offset).await;
     }
@@ -344,7 +352,7 @@ pub(crate) async fn read(
             }
             continue;
         }
-        // The holder of a lock relies on the newest value.
+        // `-o stale` does not apply to a locked file, whose holder relies on the newest value.
         let is_locked = file.lock_mark().is_some();
         let accepts_stale = !is_locked && file.state().mode().is_plain_read();
         let content = request_content(fs, &inode, accepts_stale).await.unless(ErrorCode::NoNode);
@@ -366,7 +374,8 @@ pub(crate) async fn read(
     }
 }
 
-/// Returns whether a value of an inode's znode belongs to a file that has replaced it.
+/// Returns whether a value read from an inode's znode belongs to another file, which a remote
+/// rename has moved over the inode's file.
 async fn is_replacement(fs: &Filesystem, inode: &Inode, new: &Content) -> bool {
     fs.reader.notice_replacement(&inode.path, &new.stat).await;
     let is_gone = |now: &Inode| !now.is_live() && now.existed_at() < new.stat.mzxid;
@@ -380,7 +389,8 @@ pub(super) async fn show_appends_to(fs: &Filesystem, caller: Caller, inode: u64)
         if let Some(length) = held {
             read_appends(fs, file, length as u64).await;
         }
-        // It may have gone to the end with lseek(2), and then has no use for an outdated value.
+        // The reader may have skipped to the end with lseek(2), and then has no use for its
+        // outdated value.
         let version = fs.cache.inodes().get(inode).map(|inode| inode.znode.stat.version);
         let outdated = version.and_then(|version| file.state().unread_length(version));
         if let Some(length) = outdated
@@ -500,7 +510,8 @@ pub(crate) async fn fsync(fs: &Filesystem, handle: u64) -> Result<()> {
     let trigger = Trigger::Fsync { has_written: file.last_change() != 0 };
     commit(fs, trigger, 0, file.inode, Some(&file)).await?;
     let inode = fs.cache.inode(file.inode)?;
-    // Writes to a removed log or a replaced file succeed, but nothing may confirm that they are stored.
+    // Writes to a removed log or a replaced file succeed, but nothing may confirm that they are
+    // stored.
     let is_lost = inode.lifecycle.is_gone() && file.outlives(&inode);
     require(!(is_lost && file.last_change() != 0), Errno::ESTALE)?;
     if inode.is_live() {
@@ -511,8 +522,8 @@ pub(crate) async fn fsync(fs: &Filesystem, handle: u64) -> Result<()> {
     Ok(())
 }
 
-/// Commits what may be of the files that are still open when the mount stops. Logs the rest, and
-/// the locks that end with the session.
+/// Commits the appends of files that are still open when the mount stops. Logs all other buffered
+/// data as lost, and the locks that end with the session.
 pub(crate) async fn commit_at_stop(fs: &Filesystem) {
     let is_closed = |file: &Arc<FileHandle>| fs.committer.closes.count_of(file) > 0;
     let (closed, open): (Vec<_>, Vec<_>) = fs.files.all().into_iter().partition(is_closed);
@@ -520,7 +531,7 @@ pub(crate) async fn commit_at_stop(fs: &Filesystem) {
         fs.committer.report_loss(file, "the mount stopped before a server answered");
     }
     for file in open {
-        // A failed commit has reported its changes as lost, or has left them.
+        // A failed commit has either reported its changes as lost, or left them in the buffer.
         let _ = fs.committer.commit_named(Trigger::Stop, &file).await;
         if file.state().is_changed() {
             fs.committer.report_loss(&file, "file still open; uncommitted changes lost");

@@ -31,8 +31,8 @@ pub(crate) enum Mutation<'a> {
     Other,
 }
 
-/// Makes a change, unless its caller has lost a lock. The holder may take the lock again, and gives
-/// it back by trying to remove it.
+/// Runs a change, unless its caller has lost a lock. Such a caller may still take the lock again,
+/// and an attempt to remove the lock lifts its fence.
 pub(crate) async fn guard<T>(
     fs: &Filesystem,
     caller: Caller,
@@ -65,7 +65,7 @@ pub(super) fn path_of(fs: &Filesystem, (parent, name): (u64, &OsStr)) -> Option<
     }
 }
 
-/// Returns whether the holder of the znode at a path is fenced.
+/// Returns whether a lost lock at this path still stops its holder's changes.
 fn has_fence(fs: &Filesystem, path: &str) -> bool {
     fs.locks.registry().fenced().any(|lock| lock.is_lost() && lock.is_znode_at(path))
 }
@@ -92,7 +92,8 @@ async fn give_back_if_lost(fs: &Filesystem, caller: Caller, name: (u64, &OsStr))
     if let Some(path) = path_of(fs, name).filter(|path| has_fence(fs, path)) {
         return give_back(fs, caller, &path).await;
     }
-    // `rm -r` stops at the files of the next holder. Unlike `rm lock/pid`, it has the directory open.
+    // The old holder's `rm -r lock` fails at the next holder's files and never reaches rmdir(2),
+    // but must lift the fence. Unlike `rm lock/pid`, it has the directory open.
     let directory = fs.cache.inode(name.0).ok().filter(|directory| has_fence(fs, &directory.path));
     let Some(Inode { number, path, .. }) = directory else { return };
     let device = fs.locks.device.get().copied();
@@ -100,17 +101,18 @@ async fn give_back_if_lost(fs: &Filesystem, caller: Caller, name: (u64, &OsStr))
         let opening = Opening { inode: number, thread: caller.thread, time: Duration::MAX };
         processes.count_open(*processes.lineage(caller.thread).first()?, device, opening)
     });
-    // The `rm` of uutils 0.12 opens the directory of any file.
+    // The `rm` of uutils 0.12 opens the parent directory even without `-r`.
     if count.await > Some(0) && !caller.inspect(Caller::removes_only_files).await {
         give_back(fs, caller, &path).await;
     }
 }
 
-/// Notices a holder that gives back a lock which no longer exists.
+/// Notices a fenced holder that tries to remove its lost lock, whose znode no longer exists.
 ///
-/// The kernel sends no removal for an absent name, so a fenced holder in a removing call gets a
-/// stand-in, whose lookup this counts. The next request either removes that, or passes through it
-/// as `rm lock/pid` does. The program gets `ENOENT` in both cases.
+/// The kernel sends no `UNLINK` or `RMDIR` after a failed `LOOKUP`. So a fenced holder in such a
+/// system call gets a placeholder inode, with one lookup counted. The next request either removes
+/// the placeholder, or walks through it as `rm lock/pid` does. The program gets `ENOENT` in both
+/// cases.
 pub(super) async fn find_stand_in(
     fs: &Filesystem,
     caller: Caller,
@@ -127,11 +129,11 @@ pub(super) async fn find_stand_in(
         true => None,
         false => Some(inspect(processes, move |it| it.removal_call(caller.thread)).await?),
     };
-    // The deletion may have gone unreported.
+    // The mount may have missed the watch event for the lock's deletion.
     let _ = Box::pin(fs.locks.verify()).await;
     let shape = match call {
         Some(RemovalCall::Rmdir) => Shape::Directory,
-        // Only a link can be both unlinked and passed through.
+        // Only a symbolic link can be both unlinked and walked through.
         Some(RemovalCall::Unlink) => Shape::Link,
         None => {
             Box::pin(give_back(fs, caller, &path)).await;
@@ -142,12 +144,12 @@ pub(super) async fn find_stand_in(
     Some(fs.cache.lock().add_placeholder(Dentry::new(parent, name), shape, ""))
 }
 
-/// Returns whether an inode is a stand-in of [`find_stand_in`], which has no path.
+/// Returns whether an inode is the placeholder for a lost lock from [`find_stand_in`].
 pub(crate) fn is_stand_in(fs: &Filesystem, inode: u64) -> bool {
     fs.cache.inodes().get(inode).is_some_and(|inode| inode.path.is_empty())
 }
 
-/// Returns whether this mount holds a znode as a caller describes it with a suffix.
+/// Returns whether this mount holds a znode as a lock, and for process N if the suffix is `@pid=N`.
 pub(super) async fn holds(
     fs: &Filesystem,
     caller: Caller,
@@ -159,7 +161,7 @@ pub(super) async fn holds(
     if fs.locks.registry().held(path, found).is_none() {
         return false;
     }
-    // Any user may name the process.
+    // Resolve the PID as root, since any user may look up a lock by its `@pid=N`.
     let caller = Caller { uid: 0, ..caller };
     let process = inspect(&fs.locks.processes, move |it| it.find(caller, pid).ok()).await;
     process.is_some() && fs.locks.holds(path, found, process)
@@ -178,12 +180,13 @@ pub(crate) fn check_locks(fs: &Arc<Filesystem>, event: &WatchedEvent) {
     if witnessed.is_some() {
         let tree = fs.tree.clone();
         let directory = directory.to_string();
-        // If this fails, the servers delete the directory later.
+        // If the deletion fails, the servers delete the empty container later.
         tokio::spawn(async move { tree.reap(&directory, witnessed).await });
     }
 }
 
-/// Returns whether a suffix may have created a znode.
+/// Returns whether a znode is of the kind that a suffix creates: ephemeral, a lock directory, or
+/// neither.
 pub(super) async fn fits(
     fs: &Filesystem,
     suffix: Suffix,
@@ -195,7 +198,8 @@ pub(super) async fn fits(
         && suffix.is_lock_directory() == fs.tree.is_lock_directory(path, znode).await?)
 }
 
-/// Also recognizes a lock directory without a mark that this mount has lost.
+/// Returns whether an inode is a lock directory, including one that this mount has lost and that no
+/// mark identifies any more.
 async fn is_lock_directory(fs: &Filesystem, Inode { path, znode, .. }: &Inode) -> Result<bool> {
     let stat = &znode.stat;
     let is_lost = may_be_lock_directory(stat) && fs.locks.registry().has_earlier(path, stat);

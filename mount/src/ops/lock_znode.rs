@@ -1,4 +1,4 @@
-//! Registers a new znode with a limited life as a lock, and deletes it when its process ends.
+//! Registers a new ephemeral or TTL znode as a lock, and deletes it when its process exits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,14 +25,15 @@ pub(super) struct NewZnode {
     pub stat: Stat,
     pub is_directory: bool,
     pub is_exclusive: bool,
-    /// Whether it is known not to have been deleted yet.
+    /// Whether the mount knows that the znode has not been deleted since its creation.
     pub is_current: bool,
     pub suffix: Suffix,
     /// The creator and its ancestors.
     pub lineage: Vec<ProcessId>,
-    /// The process of `@pid=N`, and its end.
+    /// The process of `@pid=N`, and a future for its exit.
     pub process: Option<(ProcessId, Waiting<()>)>,
-    /// `HOST:PID:PROGRAM`, if the ACL must not have it.
+    /// The holder as `HOST:PID:PROGRAM`, if that must be stored outside the ACL, as on Apache
+    /// ZooKeeper.
     pub holder_name: Option<String>,
 }
 
@@ -40,7 +41,8 @@ fn is_fenced(suffix: Suffix) -> bool {
     suffix.process.is_some() || suffix.file_descriptor
 }
 
-/// Returns false if no cleanup can hit a successor: the znode is persistent, or its name is unique.
+/// Returns whether a znode with this suffix is registered as a lock. An unfenced one is only if a
+/// late `rm` could hit the next holder's znode, so not if it is persistent or sequential.
 fn is_lock(suffix: Suffix) -> bool {
     is_fenced(suffix) || suffix.is_limited() && !suffix.sequential
 }
@@ -62,7 +64,7 @@ pub(super) async fn describe_holder(fs: &Filesystem, caller: Caller, named: Opti
     fs.locks.queues.identifier(who.as_deref().unwrap_or("0:"))
 }
 
-/// Records a znode, with the thread and the open file that have created it.
+/// Registers a new znode if it is a lock, with the thread and the file handle that have created it.
 pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle: Option<u64>) {
     if !is_lock(new.suffix) {
         return forget_lost(fs, thread, new).await;
@@ -109,7 +111,7 @@ pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle
     }
 }
 
-/// Returns the process that a caller calls `pid`, and its end.
+/// Returns the process that has `pid` in the caller's PID namespace, and a future for its exit.
 pub(super) async fn watch(
     processes: &Arc<dyn Processes>,
     caller: Caller,
@@ -133,7 +135,8 @@ pub(super) async fn watch(
     })
 }
 
-/// Forgets the caller's lost lock, so that the caller may remove its new znode.
+/// Forgets the caller's lost lock at the path of its new, ordinary znode, so that it may remove
+/// that znode.
 async fn forget_lost(fs: &Filesystem, thread: u32, new: NewZnode) {
     let gone = fs.locks.registry().lose_older(&new.path, Some(new.stat.czxid));
     for fence in fs.locks.held_by(thread, |_| gone).await {
@@ -141,7 +144,7 @@ async fn forget_lost(fs: &Filesystem, thread: u32, new: NewZnode) {
     }
 }
 
-/// Ends the znode of a lock when its process has ended.
+/// Spawns a task that deletes a lock's znode once `ended` reports the exit of its process.
 pub(super) fn end_with(fs: &Filesystem, id: LockId, ended: Waiting<()>) {
     let dropped = fs.locks.registry().ended(id);
     let locks = fs.locks.clone();
@@ -168,7 +171,8 @@ async fn expire(locks: &Arc<Locks>, committer: &Committer, id: LockId) -> Option
     let lock = locks.registry().get(id).filter(|lock| process_of(lock) == ended)?.clone();
     let znode = lock.own_znode()?;
     if goes_on {
-        // A subshell outlives the script that its lock names, and so loses it.
+        // A subshell has taken the lock with `@pid=$$` and outlives the script, so it must be
+        // fenced.
         let _ = committer.commit_under(&lock.fence).await;
         locks.registry().lose(id);
         locks.review(vec![id]);

@@ -43,7 +43,7 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
     if let Some(fence) = &earlier {
         require(!fence.is_raised(fs.tree.live_session()), Errno::ESTALE)?;
         if request.mode == LockMode::Shared {
-            // Converting an exclusive lock lets readers in.
+            // A downgrade to a shared lock lets readers in, so commit first.
             commit(fs, Trigger::Unlock, caller.thread, key.inode, Some(&file)).await?;
             fs.committer.commit_under(fence).await?;
         }
@@ -51,7 +51,7 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
     let owner = async { if earlier.is_none() { owning_process(fs, caller).await } else { None } };
     let (locked, owner) = tokio::join!(biased; fs.locks.queues.lock(&path, waiter), owner);
     if locked.is_err() && !fs.locks.queues.table().holds(key) {
-        // An upgrade has given up the shared lock.
+        // A failed upgrade to an exclusive lock has already released the shared lock.
         if earlier.as_ref().is_some_and(|it| !it.is_raised(fs.tree.live_session())) {
             fs.committer.end_file_lock(key).await;
         }
@@ -95,7 +95,8 @@ pub(super) fn fence_of(fs: &Filesystem, key: LockKey) -> Option<Arc<Fence>> {
     fs.locks.registry().of_file_lock(key).map(|lock| lock.fence.clone())
 }
 
-/// Records a granted request.
+/// Adds a granted file lock to the registry, or extends the owner's entry. Returns the lock's
+/// fence.
 fn register(
     fs: &Filesystem,
     path: &str,
@@ -130,7 +131,8 @@ fn register(
     fence
 }
 
-/// Ends the lock of a process when that closes a file for which the kernel sends no `FLUSH`.
+/// Polls until a process has closed a read-only file, for which the kernel sends no `FLUSH`, and
+/// then releases its fcntl(2) lock.
 pub(super) fn release_after_close(fs: &Filesystem, key: LockKey, process: u32) {
     let locks = fs.locks.clone();
     let committer = fs.committer.clone();
@@ -151,7 +153,8 @@ pub(super) fn release_after_close(fs: &Filesystem, key: LockKey, process: u32) {
     });
 }
 
-/// A lost lock is given back by an unlock of all that was locked.
+/// `SETLK` with `F_UNLCK`. The fence of a lost lock is lifted only if `range` covers all that was
+/// locked.
 pub(crate) async fn unlock(
     fs: &Filesystem,
     caller: Caller,
@@ -178,7 +181,7 @@ pub(crate) async fn unlock(
     if is_over {
         fs.committer.end_file_lock(key).await;
     }
-    // The truncation of `exec 9> lock` is not worth an error.
+    // If a lost lock drops only the truncation of `exec 9> lock`, the unlock still succeeds.
     if is_lost && !has_data { Ok(()) } else { committed }
 }
 

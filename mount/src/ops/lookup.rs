@@ -25,14 +25,14 @@ use crate::tree::outage::Memory;
 use crate::tree::stale::Read;
 use crate::tree::{Content, Shape, Znode};
 
-/// The reply to a lookup, which counts as one lookup.
+/// The reply to a lookup. Each one raises the inode's lookup count by one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LookupReply {
     /// The attributes, with the inode number in `ino`.
     pub attributes: FileAttr,
     /// Distinguishes inodes with the same number.
     pub generation: u64,
-    /// The moment as of which it is known, if later than the request.
+    /// The moment as of which the entry is known to be valid, if that is later than the request.
     pub as_of: Option<Moment>,
 }
 
@@ -56,14 +56,15 @@ pub(crate) async fn lookup(
         && let Some(stand_in) = find_stand_in(fs, caller, (parent, name)).await
     {
         let mut reply = entry(fs, &mut fs.cache.lock(), &stand_in);
-        // In a sticky directory, the kernel lets only the owner remove it.
+        // In a sticky directory, the kernel lets only the owner remove the placeholder of a lost
+        // lock.
         reply.attributes.uid = caller.uid;
         return Ok(reply);
     }
     found
 }
 
-/// Makes a read, and makes it again if it has missed its znode because of a rename.
+/// Runs a read, and retries it if it has failed because a rename has moved the inode meanwhile.
 pub(super) async fn following<T, F: Future<Output = Result<T>>>(
     fs: &Filesystem,
     inode: u64,
@@ -80,9 +81,10 @@ pub(super) async fn following<T, F: Future<Output = Result<T>>>(
     }
 }
 
-/// Returns the inode that has a name, in place of a lookup that no server has answered. After an
-/// error, Linux 6.12 drops the name with the mounts and working directories below it
-/// (`fuse_dentry_revalidate`). The reply must not be cached, so that the next request fails instead.
+/// Replies to a `LOOKUP` that no server has answered with the inode that the dentry already has.
+/// After an error, Linux 6.12 would drop the dentry with the mounts and working directories below
+/// it (`fuse_dentry_revalidate`). The reply must not be cached, so that the next request fails
+/// instead.
 pub(crate) fn keep_name(fs: &Filesystem, parent: u64, name: &OsStr) -> Option<LookupReply> {
     let mut view = fs.cache.lock();
     let held = view.inodes().find(parent, name.to_str()?);
@@ -92,7 +94,7 @@ pub(crate) fn keep_name(fs: &Filesystem, parent: u64, name: &OsStr) -> Option<Lo
     Some(entry(fs, &mut view, &inode))
 }
 
-/// Returns what a name has meant last, if that may be shown while no server answers.
+/// Returns the last known znode of a dentry, if that may be shown during an outage.
 fn last_known(
     fs: &Filesystem,
     view: &KernelView,
@@ -102,7 +104,7 @@ fn last_known(
     let (shape, path, znode) = match view.last_known(parent, name) {
         Some(it) if may_use(fs, view, memory, it) => (it.shape, it.path.to_string(), &it.znode),
         Some(_) => return None,
-        // A sweep takes even the inodes that programs use often, but leaves their cached answers.
+        // A sweep evicts even inodes that programs use often, but leaves their cached replies.
         None => {
             let directory = view.inodes().get(parent).filter(|it| it.is_live())?;
             let (shape, path) = match naming::parse(name.as_ref(), directory.is_root()).ok()? {
@@ -122,13 +124,14 @@ fn last_known(
     (znode.stat.ephemeral_owner == SessionId(0)).then(|| (shape, path, znode.clone()))
 }
 
-/// Returns whether the last known state of an inode may be shown: no program here can know of a later
-/// one. It may be older than the answers of `-o stale`. `mountpoint` needs the root in any case.
+/// Returns whether an inode's last known state may be shown during an outage: only if no local
+/// program can have seen a later one, as through `-o stale`. mountpoint(1) needs the root in any
+/// case.
 fn may_use(fs: &Filesystem, view: &KernelView, memory: Memory, inode: &Inode) -> bool {
     if inode.is_root() {
         return memory == Memory::Last || !inode.is_outdated();
     }
-    // Paths to the entries of a directory need its attributes.
+    // Even an outdated directory is shown, since resolving a path through it needs its attributes.
     let is_passable = memory == Memory::Last
         && inode.shape.is_directory()
         && view.changes().deletions(&inode.path).next().is_none();
@@ -137,7 +140,8 @@ fn may_use(fs: &Filesystem, view: &KernelView, memory: Memory, inode: &Inode) ->
         && !fs.tree.is_stale()
 }
 
-/// Returns whether programs may have seen, between two outages, changes of an inode without events.
+/// Returns whether programs may have seen a newer state than an inode has: one outage has lost its
+/// watch events, and the mount was connected again before the present outage.
 pub(super) fn has_seen_more(fs: &Filesystem, announced: &Announced, inode: &Inode) -> bool {
     announced.missed_of(&inode.path).is_some_and(|up_to| up_to < fs.tree.service().last_zxid())
 }
@@ -169,7 +173,8 @@ async fn request_entry(
             let znode = znode?;
             if known.zip(znode.as_ref()).is_some_and(|(old, new)| old.stat.czxid != new.stat.czxid)
             {
-                // A successor must not displace a file while this mount is still removing it.
+                // The path has a new znode. Wait for a local removal of the old one to finish
+                // before its inode is displaced.
                 settled_znode(fs, dentry).await;
             }
             (path, None, znode)
@@ -191,11 +196,12 @@ async fn request_entry(
             require(!is_known_absent(fs, caller, parent, &path), Errno::ENOENT)?;
             *own_name = naming::file_name(&znode_name, directory.is_root()).ok_or(Errno::ENOENT)?;
             let known = settled_znode(fs, Dentry::new(parent, own_name)).await;
-            // The creation of another host's private lock then fails with `EEXIST`.
+            // Another host's private lock counts as absent, so that creating it fails with `EEXIST`
+            // and not `EACCES`.
             let znode = fs.tree.fetch(&path, known.as_ref()).await.unless(ErrorCode::NoAuth)?;
             let znode = znode.flatten().ok_or(Errno::ENOENT)?;
             require(fits(fs, suffix, &path, &znode).await?, Errno::ENOENT)?;
-            // The znode of another holder has an inode of its own, which cannot be changed.
+            // Another holder's znode gets an alias inode, through which it cannot be changed.
             let is_own =
                 !suffix.is_limited() || holds(fs, caller, &path, &znode.stat, suffix).await;
             dentry.name = if is_own { own_name } else { dentry.name };
@@ -208,7 +214,8 @@ async fn request_entry(
     add_entry(fs, (&directory, dentry), (&path, shape, znode)).await
 }
 
-/// Gives the kernel a name for a znode. Without a shape, the znode decides.
+/// Records a dentry for a znode, and returns the reply. Without a `Shape`, the file type is derived
+/// from the znode.
 async fn add_entry(
     fs: &Filesystem,
     (directory, dentry): (&Inode, Dentry<'_>),
@@ -216,7 +223,8 @@ async fn add_entry(
 ) -> Result<LookupReply> {
     let shape_of = |view: &KernelView| view.inodes().shape_of(dentry.parent, dentry.name, &znode);
     fs.reader.notice_replacement(path, &znode.stat).await;
-    // A filtered watch takes it for a file, and would report only its first child.
+    // Follow a directory with data and no children explicitly: the filtered watch takes it for a
+    // file, and would report only its first child.
     if znode.stat.data_length > 0
         && znode.stat.num_children == 0
         && shape.unwrap_or_else(|| shape_of(&fs.cache.lock())).is_directory()
@@ -231,7 +239,8 @@ async fn add_entry(
     Ok(entry(fs, &mut view, &inode))
 }
 
-/// A program that creates one file after another does not have to wait for the servers each time.
+/// Returns whether a path is known to be absent without a request. For a thread that creates one
+/// file after another, the lack of a watch event is proof enough.
 fn is_known_absent(fs: &Filesystem, caller: Caller, parent: u64, znode: &str) -> bool {
     let has = |act| fs.recent.has(caller.thread, act, parent, fs.tree.now());
     let creates = has(Act::CreatedIn) || has(Act::CreatedDirectory);
@@ -246,7 +255,7 @@ pub(super) async fn settled_znode(fs: &Filesystem, dentry: Dentry<'_>) -> Option
     Some(inode.znode)
 }
 
-/// A deleted inode has its last attributes and no links.
+/// `GETATTR`. A deleted inode has its last attributes and no links.
 pub(crate) async fn getattr(fs: &Filesystem, number: u64) -> Result<FileAttr> {
     let asked = async {
         fs.barriers.settle(number).await;
@@ -254,7 +263,7 @@ pub(crate) async fn getattr(fs: &Filesystem, number: u64) -> Result<FileAttr> {
             let znode = fs.prefetcher.fetch(&inode.path, Some(&inode.znode)).await?;
             // Without the mount's root znode there is nothing to show.
             require(znode.is_some() || !inode.is_root(), Errno::ENOENT)?;
-            // A rename may have moved it meanwhile.
+            // Retry at the new path if a rename has moved the inode during the request.
             if update_inode(fs, &inode, znode).await.is_some() {
                 break;
             }
@@ -271,8 +280,8 @@ pub(crate) async fn getattr(fs: &Filesystem, number: u64) -> Result<FileAttr> {
     fs.tree.or_known(asked, known).await
 }
 
-/// Records what a request has found at the path of an inode, and returns the inode if that is
-/// still its znode. The mount's own removal or rename is not the deletion by another client.
+/// Records what a request has found at an inode's path, and returns the inode if that is still its
+/// znode. Waits for a local removal or rename, which must not be mistaken for a remote deletion.
 pub(super) async fn update_inode(
     fs: &Filesystem,
     inode: &Inode,
@@ -322,7 +331,8 @@ pub(crate) fn entry(fs: &Filesystem, view: &mut KernelView, inode: &Inode) -> Lo
         _ => permissions,
     };
     let (mtime, atime) = metadata.times(&stat, is_directory);
-    // ZooKeeper does not date changes of the ACL either, which stores mode, owner and times.
+    // ZooKeeper has no timestamp for the ACL, which stores mode, owner and times. So each ACL
+    // version adds a microsecond to the ctime.
     let ctime =
         natural_time(&stat, is_directory) + Duration::from_micros((stat.aversion as u32).into());
     let plain = with_size(fs.access.attributes(inode.number, kind, perm), size);
@@ -336,7 +346,8 @@ fn with_size(attributes: FileAttr, size: usize) -> FileAttr {
     FileAttr { size: size as u64, blocks: size.div_ceil(512) as u64, ..attributes }
 }
 
-/// Returns the attributes as a caller sees them, who may have named an open file.
+/// Returns the attributes with the `st_size` that this caller sees. `handle` is the file handle of
+/// the request, if any.
 pub(crate) async fn seen_by(
     fs: &Filesystem,
     caller: Caller,
@@ -378,7 +389,7 @@ pub(crate) async fn readlink(fs: &Filesystem, number: u64) -> Result<Bytes> {
         None => request_content(fs, &inode, true).await?.data,
     };
     fs.tree.keep_readable(Read::Data, &inode.path);
-    // Another client may have set any data.
+    // Another client may have set data that is too long for the target of a symbolic link.
     let target = target.unwrap_or_default();
     require(target.len() < libc::PATH_MAX as usize, Errno::ENAMETOOLONG).map(|()| target)
 }

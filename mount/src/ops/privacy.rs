@@ -1,6 +1,5 @@
-//! Lets the contents of a directory follow when it becomes private to the host, or shared again.
-//! Servers check only the ACL of a znode itself, and `cp -a` and tar fill a directory while it has
-//! the mode 700.
+//! Adapts the ACLs below a directory that becomes private to the host, or shared again. Servers
+//! only the ACL of a znode itself, and `cp -a` and tar fill a directory while its mode is 700.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ const WINDOW: Limit = Limit::new(256, 1);
 /// The ACL of a directory before and after a change.
 pub(super) type AclChange = [Arc<[Acl]>; 2];
 
-/// Adapts a subtree, parents first, that moves from one directory to another.
+/// Adapts the ACLs of a subtree, parents first, that moves from one directory to another.
 pub(super) fn adapt_to_rename(
     fs: &Filesystem,
     directories: &AclChange,
@@ -45,7 +44,7 @@ pub(super) fn adapt_to_rename(
     }
 }
 
-/// Adapts everything below a directory whose ACL changes. Skips the znodes of other hosts.
+/// Adapts the ACLs below a directory whose own ACL changes. Skips the znodes of other hosts.
 pub(super) async fn adapt_to_chmod(fs: &Filesystem, top: &str, change: AclChange) -> Result<()> {
     let mut pending = entries(fs, top, change).await?;
     while !pending.is_empty() {
@@ -57,7 +56,7 @@ pub(super) async fn adapt_to_chmod(fs: &Filesystem, top: &str, change: AclChange
     Ok(())
 }
 
-/// Adapts one znode, and returns its entries.
+/// Adapts one znode's ACL to that of its directory, and returns the children to adapt next.
 async fn adapt(
     fs: &Filesystem,
     path: &str,
@@ -67,7 +66,8 @@ async fn adapt(
         let is_directory = znode.shape(None).is_directory();
         let mut acl = znode.acl.clone();
         if let Some(new) = fs.access.rehomed([before, after], &acl, is_directory) {
-            // The first change of the ACL would make copied times count.
+            // Drop times that a tool has copied with another znode's ACL: any `setACL` would make
+            // them valid.
             let mut metadata = Metadata::of(&new);
             metadata.times.take_if(|times| times.are_copied(&znode.stat));
             acl = metadata.stored_in(&new).into();

@@ -119,7 +119,8 @@ pub(crate) async fn rmdir(
     Ok(())
 }
 
-/// Fails with no effect if a directory only has the stat of a lock directory, and other children.
+/// Deletes a directory, along with the hidden child of a lock directory. Fails with no effect if
+/// the stat only looks like that of a lock directory, and there are other children.
 async fn delete_directory(fs: &Filesystem, removal: &Removal, stat: Stat) -> Result<()> {
     let delete = |tree: Tree, targets: [Target; 2]| async move {
         match may_be_lock_directory(&stat) && stat.num_children > 0 {
@@ -140,8 +141,8 @@ fn remove_name(fs: &Filesystem, dentry: Dentry) {
     fs.committer.detach(unlinked);
 }
 
-/// Requests the content of a file that is about to be removed. Await the result after the removal,
-/// which keeps it for the programs that hold the file.
+/// Requests the content of a file that is about to be removed. Awaiting the result after the
+/// removal caches that content for the programs that still have the file open.
 pub(super) fn save_content<'a>(
     fs: &'a Filesystem,
     Dentry { parent, name }: Dentry,
@@ -158,7 +159,7 @@ pub(super) fn save_content<'a>(
         let data = match content {
             Ok(data) => data,
             Err(asked) => {
-                // Without an answer there is nothing to keep.
+                // If the read has failed, the removed file has no cached content.
                 let Ok((data, _)) = asked.await else { return };
                 data
             }
@@ -169,7 +170,7 @@ pub(super) fn save_content<'a>(
 
 /// A name that a caller may remove, move or replace.
 pub(super) struct Removal {
-    /// The znode's own name, if the caller has used a suffix.
+    /// The file name, without the suffix that the caller may have used.
     name: String,
     path: String,
     directory: Target,
@@ -188,7 +189,8 @@ impl Removal {
         requested: &OsStr,
         parsed: FileName,
     ) -> Result<Removal> {
-        // `rm -r` begins with the files of a lock.
+        // `rm -r lock` removes the files first, so they need the same protection as the lock
+        // directory.
         if may_be_lock_directory(&directory.znode.stat) || is_of_other_holder(directory) {
             fs.locks.check_not_late(caller.thread, &directory.path, &directory.znode.stat).await?;
             if is_of_other_holder(directory) {
@@ -211,7 +213,7 @@ impl Removal {
         };
         settled_znode(fs, Dentry::new(directory.number, &name)).await;
         let held = fs.cache.find(directory.number, &name);
-        // The known state may be that of an earlier znode.
+        // The cached stat may be that of an earlier znode at the same path.
         let known = held.as_ref().map(|held| held.znode.stat).unwrap_or_default();
         let (parent, directory) = (directory.number, directory.target());
         let mut removal = Removal { name, path, directory, parent, held, suffix, caller };
@@ -249,13 +251,15 @@ impl Removal {
         }
     }
 
-    /// Checks the znode that has the name now.
+    /// Fails if the znode that is now at the path is another holder's lock, which the caller must
+    /// not remove.
     async fn check_again(&self, fs: &Filesystem, found: &Stat) -> Result<()> {
         fs.locks.check_not_late(self.caller.thread, &self.path, found).await?;
         if self.is_own(fs, found).await { Ok(()) } else { Err(not_held(&self.path)) }
     }
 
-    /// Commits what was written under the znode, if it is a lock. Any directory may be one.
+    /// Commits what was written under a lock before its znode is removed. Scripts may use any
+    /// directory as a lock.
     pub(super) async fn commit_writes(&self, fs: &Filesystem, is_directory: bool) -> Result<()> {
         let (fence, is_fenced) = {
             let registry = fs.locks.registry();
@@ -282,14 +286,16 @@ impl Removal {
         Ok(())
     }
 
-    /// Deletes the znode with this stat. `delete` gets the operations, the znode and its directory.
+    /// Deletes the znode with this stat, and ends its lock. `delete` gets the tree to use, the
+    /// znode and its directory.
     async fn run<F: Future<Output = Result<()>>>(
         &self,
         fs: &Filesystem,
         stat: &Stat,
         delete: impl FnOnce(Tree, [Target; 2]) -> F,
     ) -> Result<()> {
-        // The kernel reports the name with the suffix, and keeps the znode's own name.
+        // After `rm f@eph`, the kernel reports only `f@eph` and keeps the dentry `f`. So delete
+        // like a remote client, whose change is replayed.
         let targets = [Target::new(&*self.path, stat), self.directory.clone()];
         let (tree, targets) = match self.suffix {
             Some(_) => (fs.tree.at_real_root(), targets.map(|it| it.absolute(&fs.tree))),
@@ -304,7 +310,8 @@ impl Removal {
             let (found, _) = self.find(fs).await?;
             return Err(match self.directory.is_current(&fs.tree).await? {
                 false => self.directory.missing(),
-                // It has no holder, although it has had the stat of a lock directory.
+                // The znode still exists: its stat looked like a lock directory's, but the hidden
+                // child is missing.
                 true if found.czxid == stat.czxid => self.directory.failure(ErrorCode::BadVersion),
                 true => Failure::Outdated(NO_INODE),
             });

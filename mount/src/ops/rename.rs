@@ -55,9 +55,11 @@ struct Name {
     shown: String,
     path: String,
     directory: Target,
-    /// The ACLs of the old directory and of this one, if they are two.
+    /// In a move between directories, the ACLs of the directory that the file leaves and of the one
+    /// that it enters.
     entered: Option<AclChange>,
-    /// Whether the servers have refused metadata for it.
+    /// Whether the servers have refused an ACL with metadata, so that the retry stores no inode
+    /// numbers.
     is_plain: bool,
 }
 
@@ -89,7 +91,7 @@ impl Name {
         Ok(Some((znode, shape)))
     }
 
-    /// Returns the znode that the kernel holds or would get, with its shape.
+    /// Returns the znode of this name's inode, or else the one at its path, with its file type.
     async fn find(&self, fs: &Filesystem) -> Result<(Target, Shape)> {
         settled_znode(fs, self.dentry()).await;
         if let Some(held) = fs.cache.find(self.parent, &self.shown) {
@@ -99,12 +101,14 @@ impl Name {
         Ok((Target::new(&*self.path, &znode.stat), shape))
     }
 
-    /// Keeps what moves into a private directory private.
+    /// Adapts the ACLs of moving znodes to this directory, which may be private. Fails for the top
+    /// of an access rule, and for a lock directory that would stop being a lock.
     async fn confine(&self, fs: &Filesystem, sources: &mut [MovedZnode]) -> Result<()> {
         for (index, source) in sources.iter().enumerate() {
-            // Not even an administrator's copy would have the rule.
+            // The top of an access rule cannot move: the rule names its path, so no copy would have
+            // it.
             require(!rule::is_top(&source.acl, &fs.tree.absolute(&source.path)), Errno::EPERM)?;
-            // Its copy would not end with its holder.
+            // A moved lock directory would not end with its holder, except in a lock area.
             let is_lock =
                 is_lock_directory(&fs.tree, &source.path, &source.stat, Some(&source.acl));
             let stays_one = || index == 0 && area::may_move_directory(fs, source, self.parent);
@@ -116,7 +120,8 @@ impl Name {
         Ok(())
     }
 
-    /// Returns a file that was just read or written, as before `mv` publishes it.
+    /// Returns the source file from the cache if it was just read or written, as in
+    /// `echo x > t; mv t f`.
     fn recall(&self, fs: &Filesystem) -> Option<Vec<MovedZnode>> {
         let inode =
             fs.cache.find(self.parent, &self.shown).filter(|inode| inode.shape.is_leaf())?;
@@ -127,14 +132,15 @@ impl Name {
             .then(|| vec![MovedZnode { path, data, stat, acl }])
     }
 
-    /// Caches the value that a rename has given the file, which the next one must save.
+    /// Caches the value that a rename has given its target. The next rename over that file needs
+    /// the value for open handles.
     fn remember(&self, fs: &Filesystem, asked: Moment, value: Content) {
         if let Some(inode) = fs.cache.find(self.parent, &self.shown) {
             fs.cache.lock().record(Outcome::Committed(asked, &inode, value));
         }
     }
 
-    /// Reads what will move, with the times that programs see.
+    /// Reads the subtree that the rename will move, with the times that programs see.
     async fn read(&self, fs: &Filesystem, shape: Shape) -> Result<Option<Vec<MovedZnode>>> {
         let mut sources = fs.tree.read_subtree(&self.path, shape.is_directory()).await?;
         for source in sources.iter_mut().flatten() {
@@ -161,7 +167,8 @@ pub(crate) async fn rename(
             Ok(Name { path: directory.path.to_string(), ..Name::new(directory, name, "") })
         }
         FileName::Status => Err(Errno::EPERM),
-        // mv can copy other shapes of a znode, and creates what a suffix requests when it does.
+        // For other special names, such as those with a suffix, `EXDEV` makes mv(1) copy, which
+        // creates the requested kind of znode.
         _ => Err(Errno::EXDEV),
     };
     let mut from = place(&old, name, &source)?;
@@ -170,7 +177,8 @@ pub(crate) async fn rename(
     if from.dentry() == to.dentry() {
         return Ok(());
     }
-    // Copies in a lock directory are ephemeral, and only its holder can make them.
+    // Let mv(1) copy into a lock directory: its files must be ephemeral, and only its holder may
+    // create them.
     let is_inside = parent == new_parent && target != FileName::Data;
     require(is_inside || !fs.tree.is_lock_directory(&new.path, &new.znode).await?, Errno::EXDEV)?;
     let moves_data = source == FileName::Data || target == FileName::Data;
@@ -209,7 +217,8 @@ pub(crate) async fn rename(
             result => result?,
         };
         if done {
-            // The kernel moves its cached names, which no late replay may take for earlier files.
+            // The kernel now moves its dentries. A late replay must not mistake them for earlier
+            // files at the new path.
             let exchanged = Some(&from).filter(|_| kind == RenameKind::Exchange);
             for place in exchanged.into_iter().chain([&to]).filter(|it| it.shown != naming::DATA) {
                 fs.cache.lock().record(Outcome::NameTaken(&place.path, begun));
@@ -222,13 +231,14 @@ pub(crate) async fn rename(
     Err(Errno::EBUSY.into())
 }
 
-/// Returns whether an error is decided here, by a state that may be old.
+/// Returns whether the mount may have derived an error from outdated state, so that the rename is
+/// worth a retry after catching up.
 fn is_of_state(failure: &Failure) -> bool {
     [Errno::ENOENT, Errno::EEXIST, Errno::EISDIR, Errno::ENOTDIR, Errno::ENOTEMPTY]
         .contains(&failure.errno())
 }
 
-/// Returns false after concurrent changes.
+/// Makes one attempt at a rename. Returns false after concurrent changes.
 async fn try_rename(
     fs: &Filesystem,
     caller: Caller,
@@ -238,7 +248,7 @@ async fn try_rename(
     is_first: bool,
 ) -> Result<bool> {
     let (meant, shape) = from.find(fs).await?;
-    // The multi fails if the name is taken after all.
+    // Trust a cached absence of the target: the multi fails if the target exists after all.
     let is_free = is_first && fs.cache.lock().is_absent(&to.path, Proof::Reply);
     let mut target = if is_free { None } else { to.fetch(fs).await? };
     if let Some((target, target_shape)) = &target {
@@ -255,7 +265,8 @@ async fn try_rename(
         return Ok(false);
     }
     if shape.is_leaf() && source.is_directory() {
-        // The next attempt asks for the type.
+        // The source has become a directory. Drop its inode, so that the next attempt reads the
+        // type again.
         drop_outdated_source(fs, from, to, source);
         return Ok(false);
     }
@@ -322,8 +333,8 @@ fn move_inodes(
     fs.committer.detach(replaced);
 }
 
-/// Returns the znodes that move, as they will be in their new place, and whether the first one stops
-/// being a lock there; `None` after concurrent changes.
+/// Returns the znodes that move, as they will be in their new place, and whether the first one
+/// stops being a lock there; `None` after concurrent changes.
 async fn read_sources(
     fs: &Filesystem,
     [from, to]: [&Name; 2],
@@ -339,15 +350,15 @@ async fn read_sources(
     to.confine(fs, &mut sources).await?;
     let target = (&*to.path, target);
     let ends = area::adapt_lifetime(fs, [from.parent, to.parent], &mut sources[0], target).await?;
-    // Each number makes a new ACL, which Apache ZooKeeper may lose.
+    // Each stored inode number makes a distinct ACL, and Apache ZooKeeper may lose new ACLs.
     if fs.access.stores_metadata() && !to.is_plain && !fs.tree.service().is_apache() {
         numbers::carry(&fs.cache.inodes(), [from, to], &mut sources);
     }
     Ok(Some((sources, ends)))
 }
 
-/// Adds the stat of a target whose data was set, if the reply was lost. Without it, the source's open
-/// files could not follow.
+/// Adds the stat of a target whose data was set, if the reply was lost. Without that stat, the
+/// source's open files could not move with the rename.
 async fn with_kept_target(
     fs: &Filesystem,
     stats: &HashMap<String, Stat>,
@@ -381,7 +392,7 @@ fn operations_for(
                 && permissions::differ(fs, &successor, target)
                 && permissions::may_recreate(fs, place, target)
             {
-                // Any value may be replaced.
+                // Delete the target at any version, since a rename replaces whatever value it has.
                 let (sources, target) = ([successor], Stat { version: -1, ..target.stat });
                 return checked(move_subtree(&sources, to, Some(&target), renamer), &sources);
             }
@@ -393,7 +404,8 @@ fn operations_for(
     checked(operations, sources)
 }
 
-/// Returns the znodes that a rename rests on. It copies the ACLs of its sources.
+/// Returns the znodes that a rename's multi checks: the directories, the sources and the replaced
+/// target. The sources' ACLs are copied, so their versions are checked too.
 fn targets_of(places: [&Name; 2], sources: &[MovedZnode], replaced: Option<Target>) -> Vec<Target> {
     let mut targets: Vec<_> = places.iter().map(|place| place.directory.clone()).collect();
     targets.dedup();
@@ -407,7 +419,8 @@ fn renamer(fs: &Filesystem) -> Renamer {
     Renamer { session: fs.tree.session_id(), now }
 }
 
-/// Refuses to create znodes with ACLs that are not known in full. After `EXDEV`, mv would drop them.
+/// Fails with `EACCES` if a rename would copy an ACL whose digests are masked. After `EXDEV`, mv(1)
+/// would copy the file without that ACL.
 fn checked(
     operations: Result<Vec<RenameOperation>, NotAtomic>,
     sources: &[MovedZnode],
@@ -431,7 +444,7 @@ fn check_kinds(source: Shape, target: Shape, stat: &Stat) -> Result<()> {
     }
 }
 
-/// Expires the new name if the source's inode is outdated. The kernel gives the new name to the
+/// Expires the new dentry if the source's inode is outdated. The kernel gives the new name to the
 /// inode that it has looked up, even if another client has replaced that znode since.
 fn drop_outdated_source(fs: &Filesystem, from: &Name, to: &Name, moved: &MovedZnode) {
     let mut view = fs.cache.lock();
@@ -442,8 +455,9 @@ fn drop_outdated_source(fs: &Filesystem, from: &Name, to: &Name, moved: &MovedZn
     }
 }
 
-/// An inode that does not show the replaced znode has lost its name to another client. Its file may
-/// live on elsewhere, so it must not count as removed here, where changes succeed without an effect.
+/// Marks the target's inode as deleted remotely if its znode is not the one that this rename has
+/// replaced. Its file may live on elsewhere, so writes must fail, and not succeed in memory as
+/// after a local unlink.
 fn drop_outdated_target(fs: &Filesystem, to: &Name, replaced: Option<Stat>) {
     let mut view = fs.cache.lock();
     let held = view.inodes().find(to.parent, &to.shown);

@@ -18,8 +18,8 @@ pub(crate) struct InheritedLocks {
 }
 
 impl InheritedLocks {
-    /// Watches the locks and their holders again. Returns the calls that wait for a lock, which must
-    /// be made again.
+    /// Watches the locks and their holders again. Returns the calls that wait for a lock, which
+    /// must be made again.
     pub(crate) fn resume(self, fs: &Filesystem) -> Vec<Waiter> {
         let locks: Vec<_> = fs.locks.registry().all().cloned().collect();
         let waiters = fs.locks.resume(self.queues, self.deletions, fs.cache.kernel().is_some());
@@ -53,7 +53,8 @@ impl InheritedLocks {
 }
 
 impl Filesystem {
-    /// Returns whether a successor can continue all tasks and this number of pending calls.
+    /// Returns whether the file system is quiesced for a take-over, with `calls` requests still
+    /// pending.
     pub(crate) fn can_save(&self, calls: usize) -> bool {
         self.locks.is_quiet(calls) && self.cache.lock().can_save()
     }
@@ -82,8 +83,9 @@ impl Filesystem {
         (saved, Extensions { v2, v3, v4, v5 })
     }
 
-    /// Fills a new file system, which has its kernel and a clock that continues the predecessor's.
-    /// Only invalidates the kernel's caches, so the predecessor can still go on.
+    /// Loads a predecessor's state into a new file system, which must be attached to the kernel and
+    /// continue the predecessor's clock. The only outside effect is to invalidate kernel caches, so
+    /// the take-over can still be aborted.
     pub(crate) fn load(&self, saved: SavedFilesystem, extensions: Extensions) -> InheritedLocks {
         let Extensions { v2, v3, v4, v5 } = extensions;
         let SavedLocks { registry, queues, deletions } = saved.locks;

@@ -101,7 +101,7 @@ impl Mount {
 
     async fn unlink(&self, path: &str) -> Result<(), Errno> {
         let (parent, name) = self.place(path).await;
-        // Like the kernel.
+        // The kernel looks a name up before it removes it.
         let _ = self.filesystem.lookup(ROOT_USER, parent, name).await;
         self.filesystem.unlink(ROOT_USER, parent, name).await
     }
@@ -346,7 +346,7 @@ async fn the_next_open_sees_the_truncation_of_a_closed_file() {
         let handle = mount.open("/f", libc::O_RDONLY).await.unwrap();
         mount.read(handle, 0).await
     };
-    // The reader starts first and waits.
+    // The reader's open starts first, and waits for the commit of the closed file.
     let (text, ()) = tokio::join!(reader, commit);
     assert_eq!(text, "");
 }

@@ -15,12 +15,12 @@ use crate::failure::{Failure, Result, require};
 use crate::metadata::permission::is_masked;
 use crate::metadata::{Metadata, XATTRS_LENGTH_MAX};
 
-/// The reason if servers reject a well-formed ACL.
+/// The explanation for the log if the servers reject a well-formed ACL.
 const UNKNOWN_TO_SERVERS: &str = "rejected by the servers: unknown scheme, invalid ID (digest \
                                   expects USER:HASH, see `znode acl --help`), or auth without \
                                   credentials";
 
-/// The prefix of the names.
+/// The prefix of the extended attributes that show a znode's stat and ACL.
 const PREFIX: &str = "user.znode.";
 
 /// The only one of the znode's own attributes that can be set.
@@ -53,8 +53,8 @@ fn stored(fs: &Filesystem, number: u64) -> Metadata {
     fs.cache.inodes().get(number).map(|inode| Metadata::of(&inode.znode.acl)).unwrap_or_default()
 }
 
-/// Only the stat and the ACL may need a request: the kernel and `ls` ask for many attributes that do
-/// not exist.
+/// `GETXATTR`. Only `user.znode.*` may need a request to the servers, since the kernel and `ls` ask
+/// for many attributes that do not exist.
 pub(crate) async fn get(
     fs: &Filesystem,
     caller: Caller,
@@ -77,7 +77,7 @@ pub(crate) async fn get(
     Ok(of_stat(own, &znode.stat).unwrap_or_else(|| Acl::format_list(&acl)).into_bytes())
 }
 
-/// Returns the names, each followed by a zero byte.
+/// `LISTXATTR`: returns the names of the stored attributes, each terminated by a zero byte.
 pub(crate) fn list(fs: &Filesystem, number: u64) -> Vec<u8> {
     stored(fs, number)
         .xattrs
@@ -108,7 +108,7 @@ pub(crate) async fn set(
     fs.access.check_writable()?;
     require(fs.access.stores_metadata(), Errno::ENOTSUP)?;
     let mut inode = fs.cache.inode(number)?;
-    // Programs remove POSIX ACLs, which no file has.
+    // Programs routinely remove POSIX ACLs, which no file here has. That needs no request.
     if inode.is_live() && is_storable(OsStr::new(name)) {
         inode = refresh(fs, &inode).await?;
     }
@@ -165,7 +165,7 @@ async fn set_acl_text(fs: &Filesystem, caller: Caller, number: u64, value: &[u8]
         return Err(refused(&"a digest has x in place of its hash, which would lock its user out"));
     }
     acl.iter().try_for_each(Acl::check_hash).map_err(|error| refused(&error))?;
-    // The mode follows the new ACL; the other metadata is kept.
+    // Drop the stored mode, so that the new ACL determines it. The other metadata is kept.
     let mut metadata = Metadata::of(&inode.znode.acl);
     metadata.mode = metadata.mode.filter(|_| metadata.is_link());
     metadata.times = metadata.times.filter(|times| !times.are_copied(&inode.znode.stat));

@@ -1,5 +1,5 @@
-//! Binds a lock of an area to the process whose PID is written into it. A wrong binding would end the
-//! lock too early, so any doubt leaves the lock to its mount.
+//! Binds a lock in a lock area to the process whose PID is written into it. A wrong binding would
+//! end the lock too early, so in unclear cases the lock lasts as long as the mount's session.
 
 use super::possible_lock;
 use crate::cache::Inode;
@@ -17,7 +17,7 @@ use crate::ops::{Filesystem, lock_znode};
 /// The maximum length of a line with a PID and its padding.
 const LINE_LENGTH_MAX: usize = 64;
 
-/// What the name of a file says about a number in it.
+/// How surely a number in a file is the PID of the lock's holder, judging by the file's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
     /// The lock itself, or its file `pid`: the number names the holder.
@@ -52,7 +52,7 @@ enum Binding {
     Mount,
 }
 
-/// Decides what follows from a number that a thread has written into a lock.
+/// Decides to which process, if any, a lock is bound after a thread has written `pid` into it.
 fn decide(processes: &dyn Processes, lock: &Lock, thread: u32, pid: u32, place: Place) -> Binding {
     let Holder::Nearest(creators) = &lock.holder else { return Binding::Unchanged };
     let bound = lock.znode().and_then(|znode| znode.process);
@@ -77,7 +77,8 @@ fn decide(processes: &dyn Processes, lock: &Lock, thread: u32, pid: u32, place: 
     }
 }
 
-/// Returns the lock that this mount holds without a suffix, and of which a file may have the PID.
+/// Returns this mount's lock in a lock area for which `file` may be the PID file: the file itself,
+/// or its directory.
 fn lock_with(fs: &Filesystem, file: &Inode) -> Option<(Lock, Place)> {
     let held = |Inode { path, znode, .. }: &Inode| {
         let lock = fs.locks.registry().held(path, &znode.stat).cloned();
@@ -89,7 +90,8 @@ fn lock_with(fs: &Filesystem, file: &Inode) -> Option<(Lock, Place)> {
     }
 }
 
-/// Follows a write at an offset. At the commit, the writer might have exited.
+/// Checks whether a write has put a PID into a lock. This cannot wait for the commit, when the
+/// writer may have exited.
 pub(crate) async fn note_write(fs: &Filesystem, thread: u32, file: &FileHandle, offset: u64) {
     if offset <= LINE_LENGTH_MAX as u64
         && let Some(inode) = possible_lock(fs, file.inode)
@@ -99,7 +101,7 @@ pub(crate) async fn note_write(fs: &Filesystem, thread: u32, file: &FileHandle, 
     }
 }
 
-/// Follows the value that a thread has given to a file or link.
+/// Binds or unbinds a lock in a lock area if the new value of a file or symbolic link is a PID.
 pub(crate) async fn note_value(fs: &Filesystem, thread: u32, file: &Inode, value: &[u8]) {
     let Some(pid) = parse(value) else { return };
     let Some((lock, place)) = lock_with(fs, file) else { return };
@@ -120,8 +122,8 @@ pub(crate) async fn note_value(fs: &Filesystem, thread: u32, file: &Inode, value
     fs.committer.fence_truncations(thread, &fence).await;
 }
 
-/// Adds a warning to the end of a lock's process if that leaves a job behind, as `(work; rm -r lock) &`
-/// does.
+/// Wraps `ended`, the exit of a lock's process, to warn if a background job runs on without the
+/// lock, as after `(work; rm -r lock) &`.
 async fn warning_of_orphans(
     fs: &Filesystem,
     id: LockId,
@@ -145,8 +147,8 @@ async fn warning_of_orphans(
     })
 }
 
-/// Keeps a lock directory whose holder has removed its PID file. It may be the folder of a program,
-/// with the files of other jobs.
+/// Unbinds a lock directory from a holder that has removed its PID file, so that the directory
+/// outlives the process. It may be a program's state directory, with the files of other jobs.
 pub(crate) async fn note_removed(fs: &Filesystem, thread: u32, file: &Inode) -> Option<()> {
     let (lock, _) = lock_with(fs, file)?;
     let bound = lock.znode()?.process?;

@@ -1,6 +1,6 @@
-//! How long a renamed file lives. A life that a suffix has requested moves with the file. One that
-//! comes from its place, a lock area or a lock directory, stays with that place. In an area, a file
-//! without a PID turns out to be data when a program renames or locks it.
+//! Whether a renamed file is ephemeral. A lifetime from a suffix moves with the file. A lifetime
+//! from a lock area or a lock directory ends when the file leaves that directory. In a lock area, a
+//! file without a PID becomes persistent when a program renames it or takes a file lock on it.
 
 use znodefs::client::Operations;
 use znodefs::{SessionId, Stat};
@@ -22,8 +22,8 @@ pub(crate) fn may_move_directory(fs: &Filesystem, source: &MovedZnode, to: u64) 
     is_held && metadata.has_area_lock_mark && is_area(fs, to)
 }
 
-/// Gives a znode that moves between two directories the owner and the marks of its new place. Returns
-/// whether it becomes an ordinary znode.
+/// Sets the ephemeral owner and the lock marks that a renamed znode needs at its new path. Returns
+/// whether it becomes persistent.
 pub(crate) async fn adapt_lifetime(
     fs: &Filesystem,
     [from, to]: [u64; 2],
@@ -39,7 +39,7 @@ pub(crate) async fn adapt_lifetime(
         .map(|znode| Metadata::of(&znode.acl))
         .filter(|metadata| metadata.has_area_lock_mark);
     if let Some(lock) = replaced_lock {
-        // `echo $$ > new; mv new lock`
+        // In `echo $$ > new; mv new lock`, the new file takes over the lock that it replaces.
         if is_own || source.stat.ephemeral_owner == SessionId(0) {
             set_lifetime(source, fs.tree.session_id(), lock);
         }
@@ -63,14 +63,15 @@ pub(crate) async fn adapt_lifetime(
     Ok(becomes_ordinary)
 }
 
-/// Follows a rename, with which a script may have replaced the PID in its lock.
+/// Checks whether a rename has put another PID into a lock, as in `mv pid.tmp lock/pid`.
 pub(crate) async fn note_renamed(fs: &Filesystem, thread: u32, to: Dentry<'_>, moved: &MovedZnode) {
     if let Some((file, value)) = fs.cache.find(to.parent, to.name).zip(moved.data.as_ref()) {
         note_value(fs, thread, &file, value).await;
     }
 }
 
-/// Makes a file that a thread has locked an ordinary one: other hosts must open it to lock it too.
+/// Makes a file in a lock area persistent after a thread has taken a file lock on it: other hosts
+/// must be able to open it to wait for that lock.
 pub(crate) async fn note_locked(fs: &Filesystem, thread: u32, inode: u64) {
     let Some(file) = possible_lock(fs, inode) else { return };
     let Znode { stat, acl, .. } = &file.znode;

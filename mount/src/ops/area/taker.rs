@@ -8,7 +8,8 @@ use crate::caller::program::Program;
 use crate::locks::holder::Holder;
 use crate::ops::Filesystem;
 
-/// Returns the process for which the first one of a lineage creates a lock, unless that is in doubt.
+/// Returns the process that takes a lock: the creator, or the shell that has run mkdir(1) or ln(1).
+/// `None` if the parent of these commands is not a shell.
 fn find(creator: Caller, lineage: &[ProcessId]) -> Option<ProcessId> {
     match (creator.program(), lineage) {
         (Program::Mkdir | Program::Ln, [_, parent, ..]) => {

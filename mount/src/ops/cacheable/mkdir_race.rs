@@ -1,9 +1,10 @@
 //! Makes the `mkdir` of uutils before 0.12 fail when it loses a race.
 //!
 //! It calls stat(2), mkdir(2) and, after `EEXIST`, stat(2) again. If only the second one finds a
-//! directory, it exits with 0, and a lock has two holders. So a directory stays absent for a mkdir(1)
-//! that has missed it and has not created it. `GETATTR` fails and not `LOOKUP`, which would drop the
-//! dentry that the winner uses. The kernel must not cache the attributes while such a process runs.
+//! directory, it exits with 0, and a lock has two holders. So a directory stays absent for a
+//! mkdir(1) that has missed it and has not created it. `GETATTR` fails and not `LOOKUP`, which
+//! would drop the dentry that the winner uses. The kernel must not cache the attributes while such
+//! a process runs.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -27,7 +28,7 @@ pub(crate) struct Misses(Mutex<Tables>);
 
 struct Tables {
     by_thread: LruCache<u32, Arc<str>>,
-    /// Each `GETATTR` of a directory searches this.
+    /// The same entries by path, which each `GETATTR` of a directory searches.
     by_path: BTreeSet<(Arc<str>, u32)>,
 }
 
@@ -54,13 +55,13 @@ impl Misses {
         }
     }
 
-    /// Returns all, oldest first.
+    /// Returns each thread with the path that it has failed to find or create, oldest first.
     pub(crate) fn save(&self) -> Vec<(u32, String)> {
         let tables = self.0.lock();
         tables.by_thread.iter().rev().map(|(thread, path)| (*thread, path.to_string())).collect()
     }
 
-    /// Returns the threads that have missed an inode, if it is a directory.
+    /// Returns the threads whose last failed lookup or creation was of this directory's path.
     pub(super) fn of(&self, inode: &Inode) -> Vec<u32> {
         if !inode.shape.is_directory() {
             return Vec::new();
@@ -70,7 +71,8 @@ impl Misses {
     }
 }
 
-/// Returns the mkdir(1) processes that have lost the race for an inode, and forgets its other misses.
+/// Returns the mkdir(1) processes that have lost the race to create a directory. Forgets the failed
+/// lookups of that path by other programs.
 pub(super) async fn find_losers(fs: &Filesystem, number: u64) -> Vec<u32> {
     let missed = fs.cache.inodes().get(number).map(|inode| fs.misses.of(inode));
     let mut losers = Vec::new();
@@ -83,7 +85,8 @@ pub(super) async fn find_losers(fs: &Filesystem, number: u64) -> Vec<u32> {
     losers
 }
 
-/// Fails the stat(2) of a loser. In `mkdir a a/b`, the kernel also asks to check permissions.
+/// Fails the stat(2) of a mkdir(1) that has lost the race for a directory. The `GETATTR` for the
+/// kernel's permission check in `mkdir a a/b` still succeeds.
 pub(super) async fn check_stat(fs: &Filesystem, thread: u32, number: u64) -> Result<()> {
     let is_hidden = find_losers(fs, number).await.contains(&thread)
         && inspect(&fs.locks.processes, move |it| it.only_creates(thread)).await != Some(true);

@@ -5,7 +5,7 @@ use crate::formats::Convert;
 use crate::formats::v1::{SavedDirectory, SavedHandles};
 
 impl Listings {
-    /// No read may be pending.
+    /// Returns the open directories for a take-over. No `READDIR` may be pending.
     pub(crate) fn save(&self) -> SavedHandles<SavedDirectory> {
         self.open.save(|open| SavedDirectory {
             listing: open.listing.try_lock().ok().and_then(|listing| listing.to_saved()),

@@ -1,10 +1,10 @@
 //! Decides which requests get `ESTALE`, so that the kernel resolves their paths again. No I/O.
 //!
 //! A change is refused unless it may have come by a descriptor, since it could hit another file. A
-//! read is refused only if Linux is known to repeat it: otherwise its answer may be old. Functions
-//! in parentheses are those of Linux. A test compares [`refusal`] with this table.
+//! read is refused only if Linux is known to retry it; otherwise its reply may be outdated.
+//! Functions in parentheses are those of Linux. A test compares [`refusal`] with this table.
 //!
-//! | request | the kernel has an old name | the old name has just expired | the inode is removed |
+//! | request | the kernel has an old dentry | the old dentry has just expired | the inode is removed |
 //! |---|---|---|---|
 //! | `Change`: create, remove, rename, open for writing | Always | Always | Always |
 //! | `SetAttributes`: `chmod`, `truncate` | UnlessDescriptor | UnlessDescriptor | UnlessDescriptor |
@@ -17,7 +17,7 @@
 /// What the kernel asks about an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
-    /// A creation, removal or rename in it, or an open for writing.
+    /// A creation, removal or rename in the directory, or an open of the file for writing.
     Change,
     /// `SETATTR` or `SETXATTR`.
     SetAttributes,
@@ -25,62 +25,71 @@ pub(crate) enum Request {
     Open,
     /// `GETATTR` or `ACCESS`.
     Attributes,
-    /// A lookup in it that finds nothing.
+    /// A `LOOKUP` in the directory that finds nothing.
     Absent,
-    /// A lookup that finds it under its new name.
+    /// A `LOOKUP` that finds a renamed inode under its new name.
     NewName,
     /// `READLINK` or `GETXATTR`, which Linux also sends in the middle of other calls.
     Passing,
 }
 
-/// What has happened to the names that lead to the inode.
+/// The state of the dentries that lead to an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Name {
     Current,
-    /// A rename has taken one away, and the kernel may still have it.
+    /// A remote rename has moved the inode or an ancestor, and the kernel may still have the old
+    /// dentry.
     Old,
-    /// The kernel has just expired such a name. The thread may have resolved its path before.
+    /// The old dentry of a remote rename has just expired. The thread may have resolved its path
+    /// before that.
     Expired,
-    /// Its znode is gone, or has another type.
+    /// The inode's znode is gone, or has another file type.
     Removed,
 }
 
-/// For which callers a request is refused.
+/// Which callers get `ESTALE` for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refuse {
     Never,
     Always,
-    /// Those in the mount's PID namespace. The others share thread 0, and so their repetitions.
+    /// Callers in the mount's PID namespace. All others have thread ID 0, so their ESTALE retries
+    /// cannot be told apart.
     IfVisible,
-    /// Those that do not have the inode open, or are seen in a call with a path.
+    /// Callers that do not have the inode open, or that `/proc` shows in a system call with a path.
     UnlessDescriptor,
-    /// Those that are seen in a call with a path, such as stat(2).
+    /// Callers that `/proc` shows in a system call with a path, such as stat(2).
     IfPath,
-    /// Those that are seen in a call that is repeated after any of its lookups.
+    /// Callers that `/proc` shows in a system call which Linux retries after `ESTALE` from any of
+    /// its lookups.
     IfRetryable,
-    /// The same, unless that call only reads.
+    /// Like `IfRetryable`, except for system calls that only read.
     IfRetryableChange,
 }
 
-/// `is_retried` says whether the thread has reached the inode in the repetition of its call. The
-/// first arm that matches applies.
+/// Returns which callers get `ESTALE` for a request. `is_retried` says whether the thread has
+/// reached the inode in an ESTALE retry.
 pub(super) fn refusal(request: Request, name: Name, is_retried: bool) -> Refuse {
     match (request, name) {
-        // Linux repeats a call once (`retry_estale`).
+        // Linux retries a system call only once (`retry_estale`).
         _ if is_retried => Refuse::Never,
         (_, Name::Current) | (Request::Passing, _) => Refuse::Never,
-        // These calls always have a path (`do_filp_open`, `do_mkdirat`, `do_unlinkat`, `do_renameat2`).
+        // Opens and changes of entries always have a path (`do_filp_open`, `do_mkdirat`,
+        // `do_unlinkat`, `do_renameat2`).
         (Request::Change, _) | (Request::Open, Name::Removed) => Refuse::Always,
         (Request::Open, _) => Refuse::IfVisible,
-        // fchmod(2) and fstat(2) send the same requests, and are not repeated (`vfs_fchmod`, `vfs_fstat`).
+        // fchmod(2) and fstat(2) send the same requests as chmod(2) and stat(2), but have no ESTALE
+        // retry (`vfs_fchmod`, `vfs_fstat`).
         (Request::SetAttributes, _) | (Request::Attributes, Name::Removed) => {
             Refuse::UnlessDescriptor
         }
-        // Nor is the check of permissions in fchdir(2) or inotify_add_watch(2) (`fuse_permission`).
+        // The permission check of fchdir(2) and inotify_add_watch(2) has no ESTALE retry
+        // (`fuse_permission`).
         (Request::Attributes, _) => Refuse::IfPath,
-        // Nor is the lookup of the new name in mkdir(2) (`filename_create`). Its `Change` follows.
+        // The lookup of the new name in mkdir(2) has no ESTALE retry (`filename_create`). The
+        // `MKDIR` after it is refused instead.
         (Request::Absent, _) => Refuse::IfRetryable,
-        // A rename between two names of one inode succeeds without a request (`vfs_rename`).
+        // A rename between the old and the new dentry of one inode would succeed without a request
+        // (`vfs_rename`).
         (Request::NewName, Name::Old) => Refuse::IfRetryableChange,
         (Request::NewName, _) => Refuse::Never,
     }

@@ -1,8 +1,8 @@
-//! What each thread has reached since its last `ESTALE`. No I/O.
+//! Tracks each thread's ESTALE retry: the inodes that it may use without a second `ESTALE`. No I/O.
 //!
-//! FUSE does not mark the kernel's repetition of a call, and no request shows where a stat(2) ends.
-//! So a repetition may outlast its call, and is made harmless for later ones: the kernel caches no
-//! name of its inodes, and its lookups catch up before they can lead to a change.
+//! FUSE does not mark the requests of a retry, and no request shows where a stat(2) ends. So the
+//! record may outlast its system call, and is made harmless for later calls: the kernel caches no
+//! dentry of its inodes, and its lookups catch up with the leader before they can lead to a change.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -11,19 +11,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// How long a repetition stays open after its last request.
+/// How long after a thread's `ESTALE` or last lookup its requests count as the ESTALE retry.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// How many lookups prolong a repetition.
+/// How many lookups may extend the deadline of an ESTALE retry.
 const LOOKUPS_MAX: usize = 48;
 
-/// How long it is kept after that, since a lookup may be waiting for the servers.
+/// How long the record of an ESTALE retry is kept past its deadline, since one of its lookups may
+/// be waiting for the servers.
 const AGE_MAX: Duration = Duration::from_secs(10);
 
-/// How many names of refused files a repetition has.
+/// The maximum number of file names that an ESTALE retry is expected to open.
 const FILES_MAX: usize = 32;
 
-/// What the refused call does.
+/// Whether the system call that has got `ESTALE` reads or changes something.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Purpose {
     #[default]
@@ -32,33 +33,35 @@ pub(super) enum Purpose {
     Change,
 }
 
-/// Why a repetition may use an inode, wherever that is by now.
+/// Why an ESTALE retry may use an inode, wherever further renames have moved it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reached {
-    /// One of its lookups has found it.
+    /// A lookup of the retry has found the inode.
     Found,
-    /// It was refused. A repetition returns to it from a working directory or a descriptor.
+    /// The inode has got the `ESTALE`. The retry returns to it only from a working directory or a
+    /// descriptor.
     Refused,
-    /// The same after its removal. No name can lead to it again, so this outlasts a pause.
+    /// The inode was already removed when it got the `ESTALE`. No dentry can lead to it again, so
+    /// it stays usable past the retry's deadline.
     Removed,
 }
 
-/// The default is that of a thread without a refusal.
+/// One thread's ESTALE retry. The default stands for a thread that has had no `ESTALE`.
 #[derive(Clone, Default)]
 pub(super) struct EstaleRetry {
     pub refused_at: Option<Duration>,
     purpose: Purpose,
     inodes: Option<Arc<BTreeMap<u64, Reached>>>,
-    /// The names of the files that it may open, newest last.
+    /// The names of the files that the retry may be about to open, newest last.
     pub files: Vec<Arc<str>>,
-    /// By inode, the values that its lookups of these names have found.
+    /// The values that the retry's lookups have read ahead for its `OPEN`, by inode.
     pub values: BTreeMap<u64, Bytes>,
     until: Duration,
     lookups: usize,
 }
 
 impl EstaleRetry {
-    /// Returns the purpose of its call while it is open.
+    /// Returns what the retried system call does, or `None` if no ESTALE retry is under way.
     pub(super) fn purpose(&self, now: Duration) -> Option<Purpose> {
         (self.inodes.is_some() && now < self.until).then_some(self.purpose)
     }
@@ -69,7 +72,8 @@ impl EstaleRetry {
     }
 }
 
-/// By thread. All callers outside the mount's PID namespace have thread 0, and share a repetition.
+/// The ESTALE retries by thread ID. All callers outside the mount's PID namespace have ID 0, and
+/// share one entry.
 #[derive(Default)]
 pub(crate) struct EstaleRetries(Mutex<HashMap<u32, EstaleRetry>>);
 
@@ -97,7 +101,8 @@ impl EstaleRetries {
         );
     }
 
-    /// Records a lookup of an open repetition, and whether its directory was reached by present names.
+    /// Records a lookup of an ESTALE retry. `is_sound` is false if the directory may have been
+    /// reached through an outdated dentry.
     pub(super) fn looked_up(&self, thread: u32, found: Option<u64>, is_sound: bool, now: Duration) {
         let mut all = self.0.lock();
         let Some(EstaleRetry { inodes: Some(inodes), until, lookups, .. }) = all.get_mut(&thread)
@@ -116,7 +121,7 @@ impl EstaleRetries {
         };
     }
 
-    /// Records the name of a file that the refused call may have been opening.
+    /// Records the name of a file that the system call may have been opening when it got `ESTALE`.
     pub(super) fn expect_open(&self, thread: u32, name: &str) {
         if let Some(EstaleRetry { files, .. }) = self.0.lock().get_mut(&thread) {
             files.retain(|it| &**it != name);
@@ -131,7 +136,7 @@ impl EstaleRetries {
         }
     }
 
-    /// Records a request that ends its system call.
+    /// Ends a thread's ESTALE retry, after the last request of its system call.
     pub(super) fn end(&self, thread: u32) {
         if let Some(retry) = self.0.lock().get_mut(&thread).filter(|_| thread != 0) {
             let EstaleRetry { refused_at, until, .. } = *retry;
@@ -139,7 +144,8 @@ impl EstaleRetries {
         }
     }
 
-    /// Returns whether the kernel may cache a name of an inode.
+    /// Returns whether the kernel may cache a dentry of an inode: not while an ESTALE retry may use
+    /// the inode.
     pub(crate) fn allows_caching(&self, inode: u64, now: Duration) -> bool {
         let mut all = self.0.lock();
         all.retain(|_, it| now < it.until || it.inodes.is_some() && now < it.until + AGE_MAX);
@@ -156,7 +162,7 @@ impl EstaleRetries {
         }
     }
 
-    /// Returns the thread, a refused inode and the time of each open repetition, for a take-over.
+    /// Returns the thread, inode and time of the `ESTALE` of each retry under way, for a take-over.
     pub(crate) fn save(&self, now: Duration) -> Vec<(u32, u64, Duration)> {
         let refusal = |(thread, it): (&u32, &EstaleRetry)| {
             let mut inodes = it.inodes.as_ref().filter(|_| now < it.until)?.iter();

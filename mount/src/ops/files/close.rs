@@ -35,7 +35,8 @@ pub(crate) async fn flush(
         let close = fs.committer.close_of(caller, &file).await;
         committed = fs.committer.commit(close, vec![file.clone()]).await;
         file.closing();
-        // Other processes may only have inherited the descriptor.
+        // Only the opener's close reports a value that was too large: other processes may merely
+        // have inherited the descriptor.
         let is_abandoned = file.state().is_abandoned;
         if is_abandoned && caller.belongs_to(file.opening.thread) {
             committed = Err(Errno::EFBIG.into());
@@ -46,7 +47,8 @@ pub(crate) async fn flush(
     committed
 }
 
-/// Releases the locks of a thread or process that have ended with a close.
+/// Releases the file locks that a close has ended, after committing what the process has written to
+/// the file.
 pub(crate) async fn end_locks(
     fs: &Filesystem,
     inode: u64,
@@ -54,7 +56,7 @@ pub(crate) async fn end_locks(
     held: impl IntoIterator<Item = LockTicket>,
 ) {
     for held in held {
-        // Errors are the writer's.
+        // After a failure the changes stay buffered, and the writer's own close reports the error.
         let _ = commit(fs, Trigger::LockClosed, thread, inode, None).await;
         fs.locks.queues.release(held).await;
     }
@@ -63,7 +65,7 @@ pub(crate) async fn end_locks(
 /// The work that remains after the last descriptor of a file was closed.
 pub struct Closing {
     file: Arc<FileHandle>,
-    /// The locks that have ended with it, which may include its znode.
+    /// The locks that end with the handle. For `NAME@fd`, they include the file's own znode.
     ended: Vec<Lock>,
     barrier: Option<Barrier>,
     held: Vec<LockTicket>,
@@ -101,7 +103,7 @@ pub(crate) async fn finish_release(fs: &Filesystem, closing: Closing) {
         fs.committer.end_lock(lock).await;
     }
     if let Some(znode) = ended.iter().find_map(Lock::own_znode) {
-        // A commit of the timer must not reach the znode of the next holder.
+        // Wait for an interim commit in flight, which must not reach the next holder's znode.
         drop(file.committing.lock().await);
         fs.tree.delete_own(znode).await;
         fs.cache.lock().record(Outcome::Found(file.inode, None));

@@ -1,7 +1,9 @@
-//! A descriptor that has read nothing takes the newest value, as in `exec 3< f; echo new > f; cat <&3`.
+//! A descriptor that has read nothing takes the newest value, as in
+//! `exec 3< f; echo new > f; cat <&3`.
 //!
-//! But many programs call fstat(2) and then read that many bytes, and the kernel may answer that call
-//! itself. So the length is *promised* to the process that has opened the file, for a moment.
+//! But many programs call fstat(2) and then read that many bytes, and the kernel may serve that
+//! call from its cache. So for a second, the process that has opened the file gets no value of
+//! another length.
 
 use std::time::Duration;
 
@@ -22,7 +24,7 @@ pub(crate) async fn renew(fs: &Filesystem, caller: Caller, file: &FileHandle) {
         fs.barriers.settle(file.inode).await;
     }
     let has_changed = |inode: &&Inode| {
-        // The versions of a renamed file start again.
+        // Versions cannot be compared across a rename, which moves the file to another znode.
         let may_differ = inode.was_renamed() || inode.znode.stat.version != held.version;
         inode.is_live() && (inode.is_outdated() || may_differ)
     };
@@ -41,7 +43,8 @@ pub(crate) async fn renew(fs: &Filesystem, caller: Caller, file: &FileHandle) {
     file.state().promised_at = Some(fs.tree.now());
 }
 
-/// Like [`renew`] before an fstat(2), which does not name its file.
+/// Calls [`renew`] for all of the caller's handles of an inode, since the `GETATTR` of an fstat(2)
+/// has no file handle.
 pub(super) async fn renew_own(fs: &Filesystem, caller: Caller, inode: u64) {
     for file in fs.files.of(inode) {
         let is_unread = file.state().unread_value().is_some();
@@ -56,8 +59,9 @@ async fn may_be_opener(caller: Caller, file: &FileHandle) -> bool {
     [0, opener].contains(&caller.thread) || is_thread_of(caller.find_process().await, opener)
 }
 
-/// Ends the promises to a thread that opens its file again. A thread of a pool, as in Node.js, may do
-/// that for another reader.
+/// Lets a thread's unread handles change their length once it opens the file again. An open for
+/// reading counts only in the main thread: a pool thread, as in Node.js, may act for another
+/// reader.
 pub(super) fn reopened(fs: &Filesystem, caller: Caller, inode: u64, writes: bool) {
     for file in fs.files.of(inode).iter().filter(|file| file.opening.thread == caller.thread) {
         if writes || caller.belongs_to(caller.thread) {
@@ -66,7 +70,7 @@ pub(super) fn reopened(fs: &Filesystem, caller: Caller, inode: u64, writes: bool
     }
 }
 
-/// Ends all promises, since a program has asked for the present state.
+/// Lets all unread handles change their length, after an fsync(2) of a directory.
 pub(crate) fn synced(fs: &Filesystem) {
     fs.files.all().iter().for_each(|file| file.state().promised_at = None);
 }

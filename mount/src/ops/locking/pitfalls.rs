@@ -1,5 +1,5 @@
-//! Notices file locks that exclude less than on a disk, and for which the mount gets no request that
-//! it could refuse: that of a directory, and that of a file which another host renames.
+//! Warns of two file locks that do not exclude other hosts: flock(2) on a directory, and a lock on
+//! a file that another host renames. For neither does the mount get a request that it could refuse.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,11 +11,13 @@ use crate::caller::{Caller, exists};
 use crate::locks::warnings::Topic;
 use crate::ops::Filesystem;
 
-/// The time before the first look. Most directories are closed by then, and a rename is recognized.
+/// The delay before checking for a locked directory or a renamed locked file. By then most
+/// directories are closed, and a remote rename is recognized.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// The directories that were opened since the last look, by opener and handle. They share one task.
+/// The directories that were just opened, by opener and handle. One task later selects those that
+/// are still open, to check them for flock(2).
 #[derive(Default)]
 pub(crate) struct OpenedDirectories(Mutex<Vec<(Caller, u64)>>);
 

@@ -1,4 +1,4 @@
-//! Finds out whether the inode of a change is still where the change has found it.
+//! Checks that an inode has not been renamed or removed since a system call began to change it.
 
 use znodefs::ErrorCode::NoAuth;
 
@@ -7,7 +7,7 @@ use crate::cache::Inode;
 use crate::failure::{Failure, Result, Unless};
 use crate::ops::Filesystem;
 
-/// Stands for an outdated file that the kernel has not seen.
+/// The inode number in `Failure::Outdated` for a znode of which the kernel has no inode.
 pub(crate) const NO_INODE: u64 = 0;
 
 /// Catches up with the leader, and returns the present state of an inode. Fails with
@@ -31,7 +31,7 @@ pub(crate) async fn refresh(fs: &Filesystem, copy: &Inode) -> Result<Inode> {
     in_place(fs, copy)
 }
 
-/// Like [`refresh`]. The root cannot be outdated.
+/// Calls [`refresh`] for each inode except the root, which cannot be outdated.
 pub(crate) async fn refresh_all(fs: &Filesystem, copies: &[Inode]) -> Result<()> {
     for copy in copies.iter().filter(|copy| !copy.is_root()) {
         refresh(fs, copy).await?;
@@ -39,7 +39,7 @@ pub(crate) async fn refresh_all(fs: &Filesystem, copies: &[Inode]) -> Result<()>
     Ok(())
 }
 
-/// Like [`refresh`], with what the mount knows.
+/// Like [`refresh`], but only consults the inode table and sends no request.
 pub(crate) fn in_place(fs: &Filesystem, copy: &Inode) -> Result<Inode> {
     let now = fs.cache.inode(copy.number)?;
     match now.is_root() || now.is_in_place_of(copy) && now.is_live() == copy.is_live() {

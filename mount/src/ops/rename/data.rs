@@ -11,7 +11,7 @@ use crate::ops::remove::save_content;
 use crate::tree::rename::{MovedZnode, RenameOperation, move_subtree};
 use crate::tree::{Shape, Target};
 
-/// Returns false after concurrent changes.
+/// Makes one attempt at a rename from or to `@data`. Returns false after concurrent changes.
 pub(super) async fn try_move(
     fs: &Filesystem,
     from: &Name,
@@ -65,7 +65,8 @@ pub(super) async fn try_move(
     drop_outdated_target(fs, to, found);
     let old = fs.cache.lock().unlinked(to.dentry());
     fs.committer.detach(old);
-    // The kernel gives the new name to the source's inode, which shows another znode.
+    // The kernel gives the new dentry to the source's inode, which belongs to another znode, so
+    // expire it.
     fs.cache.lock().drop_source(from.dentry(), to.dentry(), false);
     Ok(true)
 }

@@ -86,7 +86,7 @@ fn recreation(
     is_needed.then_some(operations)
 }
 
-/// If the inode of one file was outdated, that of the other one moves alone.
+/// Swaps two inodes in the inode table. If one was dropped as outdated, the other moves alone.
 fn exchange_inodes(
     view: &mut KernelView,
     [one, other]: [&Name; 2],

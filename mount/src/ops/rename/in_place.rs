@@ -23,7 +23,8 @@ pub(crate) async fn make_ordinary(fs: &Filesystem, thread: u32, file: &Inode) ->
     Err(Errno::EBUSY.into())
 }
 
-/// Fails with `BadVersion` after concurrent changes.
+/// Makes one attempt to create an ephemeral file again as a persistent one. Fails with `BadVersion`
+/// after concurrent changes.
 async fn try_recreate(fs: &Filesystem, thread: u32, file: &Inode, place: &Name) -> Result<()> {
     let sources = place.read(fs, Shape::File).await.unless(ErrorCode::NoNode)?.flatten();
     let Some(mut sources) = sources.filter(|all| file.is(&all[0].stat)) else { return Ok(()) };

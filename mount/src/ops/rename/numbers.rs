@@ -12,7 +12,7 @@ use crate::naming;
 use crate::tree::Znode;
 use crate::tree::rename::MovedZnode;
 
-/// Adds its number to the metadata of each source. Parents come before their children.
+/// Stores each source's inode number in its metadata. `sources` has parents before their children.
 pub(super) fn carry(inodes: &InodeTable, [from, to]: [&Name; 2], sources: &mut [MovedZnode]) {
     let mut directories = HashMap::<&str, u64>::new();
     for MovedZnode { path, data, stat, acl } in sources {
@@ -27,7 +27,7 @@ pub(super) fn carry(inodes: &InodeTable, [from, to]: [&Name; 2], sources: &mut [
             Znode { stat: *stat, acl: acl.as_slice().into(), null_data: Some(data.is_none()) };
         let shape = inodes.shape_of(places[0].parent, places[0].name, &znode);
         let inode = Some(number_to_store(places, shape, &znode));
-        // An ACL that is unknown stays so.
+        // An empty ACL stands for an unreadable one, and must stay empty.
         if !acl.is_empty() {
             *acl = Metadata { inode, ..Metadata::of(acl) }.stored_in(acl);
         }
@@ -36,8 +36,8 @@ pub(super) fn carry(inodes: &InodeTable, [from, to]: [&Name; 2], sources: &mut [
     }
 }
 
-/// Returns the metadata for a target whose znode remains, with the ACL `kept`. The number alone is
-/// not worth a `setACL` for each published file, so it goes along only with times.
+/// Returns the metadata for a target whose znode remains, with the ACL `kept`. The inode number
+/// alone is not worth a `setACL` for each `mv t f`, so it is stored only along with times.
 pub(super) fn for_kept_target(moved: Metadata, kept: &[Acl]) -> Metadata {
     let inode = moved.times.and(moved.inode).or(Metadata::of(kept).inode);
     Metadata { inode, ..moved }

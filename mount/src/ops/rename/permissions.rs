@@ -1,6 +1,6 @@
-//! The permissions of a file that replaces another. A multi cannot set an ACL, so a target whose mode
-//! or owner changes is deleted and created. Where that is impossible, it is restricted before it gets
-//! the data, and gets the rest afterwards.
+//! The permissions of a file that replaces another. A multi cannot set an ACL, so a target whose
+//! mode or owner changes is deleted and created. Where that is impossible, the target's ACL is
+//! restricted before the rename, and gets its final form afterwards.
 
 use znodefs::wire::role::rule;
 use znodefs::{Acl, Permissions};
@@ -21,13 +21,14 @@ pub(super) fn successor(fs: &Filesystem, source: &MovedZnode, target: &Znode) ->
     MovedZnode { acl: fs.access.storable(acl, &target.acl), ..source.clone() }
 }
 
-/// Returns whether a [`successor`] has other permissions than its target.
+/// Returns whether the new file differs from the target that it replaces in owner, mode or privacy.
 pub(super) fn differ(fs: &Filesystem, successor: &MovedZnode, target: &Znode) -> bool {
     let permissions = |acl: &[Acl]| (fs.access.ownership(acl, false), fs.access.is_private(acl));
     permissions(&successor.acl) != permissions(&target.acl)
 }
 
-/// Returns whether the mount can create a target again without losing its ACL, its rule or its lock.
+/// Returns whether the mount can create a target again without losing its ACL, its rule or its
+/// lock.
 pub(super) fn may_recreate(fs: &Filesystem, place: &Name, target: &Znode) -> bool {
     let rights = [Permissions::CREATE, Permissions::DELETE];
     let directory = fs.cache.inode(place.parent);
@@ -39,13 +40,15 @@ pub(super) fn may_recreate(fs: &Filesystem, place: &Name, target: &Znode) -> boo
         && fs.locks.registry().held(&place.path, &target.stat).is_none()
 }
 
-/// Returns the ACL whose entries a replaced file has. Only one that is private to this host is widened.
+/// Returns the ACL entries for a file that replaces `target`: the target's, unless that is private
+/// to this host.
 pub(super) fn entries<'a>(fs: &Filesystem, source: &'a MovedZnode, target: &'a [Acl]) -> &'a [Acl] {
     let is_opened = fs.access.is_private(target) && !source.acl.iter().any(is_masked);
     if is_opened { &source.acl } else { target }
 }
 
-/// Returns a target's ACL without the permissions that the source lacks, if it has any.
+/// Returns a target's ACL without the permissions that the source lacks; `None` if the target has
+/// no more readers than the source.
 fn restricted(fs: &Filesystem, source: &MovedZnode, target: &[Acl]) -> Option<Vec<Acl>> {
     let [before, wanted] =
         [target, &source.acl].map(|acl| u32::from(fs.access.ownership(acl, false).permissions));
@@ -57,8 +60,8 @@ fn restricted(fs: &Filesystem, source: &MovedZnode, target: &[Acl]) -> Option<Ve
     })
 }
 
-/// Restricts a target that stays the same znode, since a later change would let other users read a
-/// secret first. Returns false if the source has changed.
+/// Restricts the ACL of a target whose znode remains, before it gets the source's data, which may
+/// be a secret. Returns false if the source has changed.
 pub(super) async fn restrict_target(
     fs: &Filesystem,
     path: &str,
@@ -66,7 +69,7 @@ pub(super) async fn restrict_target(
     source: &MovedZnode,
 ) -> Result<bool> {
     let Some(acl) = restricted(fs, source, &target.acl) else { return Ok(true) };
-    // The target stays restricted if the rename fails.
+    // Check the source first, since the target would stay restricted if the rename failed.
     if !Target::with_acl(&source.path, &source.stat).is_current(&fs.tree).await? {
         return Ok(false);
     }

@@ -1,4 +1,4 @@
-//! Missed changes are found by a comparison.
+//! Changes whose watch events were lost are found by a comparison.
 
 use std::time::Duration;
 
@@ -357,7 +357,7 @@ async fn a_file_that_came_and_went_is_announced_if_it_is_recreated_during_an_out
     let mut reported = replay(&filesystem, &merged).await;
     assert_eq!(filesystem.replayer.compare().await, Ok(true));
     reported.extend(replay_all(&filesystem).await);
-    // The type of the first one is a guess.
+    // The first znode is gone before its replay, so its file type is a guess.
     let expected = [
         ReplayAction::CreateDirectory,
         ReplayAction::RemoveDirectory,
@@ -395,7 +395,7 @@ async fn a_name_that_was_seen_before_its_event_is_reported_as_deleted_after_an_o
 async fn a_comparison_follows_queued_changes_and_does_not_swallow_them() {
     let (mount, filesystem) = announcing().await;
     mount.mkdir("/d/lock@eph").await.unwrap();
-    // The echo of the creation makes it count as reported.
+    // The echo of the creation makes the file count as announced.
     let created = Child::created(mount.tree.last_zxid(), AnnouncedKind::Directory);
     filesystem.cache.announcer().announced.told("/d/lock", created);
     miss(&mount, &filesystem);
@@ -473,7 +473,7 @@ async fn a_file_that_was_renamed_here_and_forgotten_is_reported_when_it_gets_a_c
 #[tokio::test]
 async fn a_znode_created_with_a_suffix_keeps_its_type_if_it_is_gone_before_it_is_reported() {
     let (mount, filesystem) = announcing().await;
-    // A guess by the last new entry of the directory would be wrong each time.
+    // Guessing the file type from the directory's last new entry would be wrong each time.
     for (other, is_directory) in [(None, false), (Some("1"), true)] {
         mount.tree.create("/d/last", other);
         change_elsewhere(&mount, &filesystem, "/d/last", EventType::NodeCreated);

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Loses a reply or a request, and lets another client act before the repetition.
+/// Loses a reply or a request, and lets another client act before the retry.
 fn lose(mount: &Mount, op_code: OpCode, reply: bool, act: impl FnOnce(&TestTree) + Send + 'static) {
     if reply {
         mount.tree.lose_reply(op_code)
@@ -146,7 +146,7 @@ async fn a_write_only_succeeds_if_it_was_made() {
         mount.tree.create("/f", Some("old"));
         lose(&mount, OpCode::SetData, false, move |tree| interfere(tree, &tree.markers()[0]));
         assert_eq!(mount.write_file("/f", libc::O_TRUNC, "new").await, expected);
-        // After ETIMEDOUT the end of the last descriptor commits again.
+        // After `ETIMEDOUT`, the `RELEASE` retries the commit.
         assert_eq!(mount.tree.data("/f").unwrap(), "new");
         // The next change has a marker again.
         lose(&mount, OpCode::Create2, true, |_| {});

@@ -67,7 +67,8 @@ async fn a_removed_file_opens_only_if_its_value_was_read() {
     }
 }
 
-/// Appends a line to `/log`, and returns once the timer's commit has met `change`.
+/// Appends a line to `/log`, and returns once another client's `change` has raced with the interim
+/// commit.
 async fn append_during(flags: i32, change: fn(&TestTree)) -> (Mount, u64) {
     let mount = Mount::new();
     mount.tree.create("/log", Some("a\n"));

@@ -53,7 +53,7 @@ async fn the_time_of_a_rejected_copy_does_not_reach_the_next_value() {
     let handle = begin_a_copy(&mount).await;
     mount.tree.reject(OpCode::SetData, znodefs::ErrorCode::QuotaExceeded);
     assert_eq!(mount.close(handle).await, Err(Errno::EDQUOT));
-    // It has the version that the copy would have written.
+    // The other client's value gets the version that the rejected copy would have written.
     mount.tree.set("/f", "other");
     assert_eq!(mount.tree.stat("/f").unwrap().version, 1);
     assert_ne!(mount.walk("/f").await.unwrap().mtime, before_1970());

@@ -33,7 +33,7 @@ async fn only_the_creator_can_write_a_read_only_file() {
 #[tokio::test]
 async fn a_lost_reply_does_not_leave_the_acl_extended() {
     let lose: fn(&TestTree) = |tree| tree.lose_reply(OpCode::SetAcl);
-    // The first one is for the commit, the second one is sent afterwards.
+    // The first `setACL` grants write access for the commit, and the second takes it back.
     let lose_second: fn(&TestTree) =
         |tree| tree.before(OpCode::SetAcl, |tree| tree.lose_reply(OpCode::SetAcl));
     for lose in [lose, lose_second] {

@@ -10,7 +10,8 @@ use crate::cache::Dentry;
 use crate::cache::view::ViewInput;
 use crate::tree::{Service, Shape};
 
-/// Returns the unlinked names. A displaced predecessor is removed elsewhere.
+/// Returns the names that replays have unlinked, without displaced inodes, which are removed in
+/// another directory.
 fn removed(kernel: Recorder) -> Vec<String> {
     let counts =
         |it: &ReplayCommand| it.action == ReplayAction::Unlink && it.directory != "@replay";

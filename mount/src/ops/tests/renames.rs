@@ -17,7 +17,7 @@ async fn ask(fs: &Filesystem, caller: Caller, inode: u64, call: Call) -> Result<
     fs.call(caller, inode, call).await.map(drop)
 }
 
-/// Returns the inode of the source.
+/// Renames a znode as another client, and returns the inode of the source.
 async fn move_elsewhere(mount: &Mount, from: &str, to: &str) -> u64 {
     let (inode, filesystem) = (mount.inode(from).await, &mount.filesystem);
     let data = mount.tree.data(from).map(Into::into);
@@ -32,7 +32,7 @@ async fn move_elsewhere(mount: &Mount, from: &str, to: &str) -> u64 {
     inode
 }
 
-/// Returns the actions for a name. This kernel keeps nothing and sends no requests.
+/// Returns the replay actions for a path. The mock kernel caches nothing and sends no requests.
 async fn replay(filesystem: &Filesystem, kernel: Recorder, path: &str) -> Vec<ReplayAction> {
     while let Some(batch) = next_batch(filesystem) {
         assert!(filesystem.replayer.replay(&kernel, &batch).await);
@@ -131,7 +131,7 @@ async fn an_outage_keeps_the_only_repetition_for_a_name_that_is_certainly_old() 
     assert!(ask(&filesystem, UNTRACED, moved, Call::OpenDirectory).await.is_err());
 }
 
-/// A removal at the same time needs the kernel's only repetition.
+/// Linux makes only one ESTALE retry, which a concurrent removal may need.
 #[tokio::test]
 async fn a_fresh_mount_refuses_no_call_once_the_old_name_has_expired() {
     let (mount, filesystem) = announcing().await;

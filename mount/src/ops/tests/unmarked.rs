@@ -21,10 +21,10 @@ async fn the_outcome_of_lost_replies_is_determined_if_possible() {
     mount.mkdir("/d").await.unwrap();
     mount.tree.lose_reply(OpCode::Create2);
     mount.create("/g", 0).await.unwrap();
-    // The creator of the znode is unknown.
+    // After a lost reply, the mount cannot tell who has created the znode.
     mount.tree.lose_reply(OpCode::Create2);
     assert_eq!(mount.mkdir("/lock").await, Err(Errno::ETIMEDOUT));
-    // The same applies to its type.
+    // After a lost reply, the mount cannot tell whether the znode is a container.
     mount.tree.lose_reply(OpCode::CreateContainer);
     assert_eq!(mount.create("/h@container", 0).await, Err(Errno::ETIMEDOUT));
     // An existing znode was created by another client.

@@ -39,7 +39,8 @@ fn locks_ended_by(fs: &Filesystem, Close { handle, flush }: Close) -> Vec<Lock> 
     }
 }
 
-/// Lets a close commit, as it does by default, if an unfenced lock has ended before it.
+/// Detaches a handle from the unfenced locks that have ended before its close, so that the close
+/// commits as it would without `-o hard`.
 fn forget_ended_locks(fs: &Filesystem, file: &FileHandle) {
     let session = *fs.committer.closes.session.lock();
     let mut fences = std::mem::take(&mut file.fences().unfenced);
@@ -66,7 +67,8 @@ pub(crate) async fn needs_server(
     fs.committer.close_of(caller, file).await.decide(file).is_some()
 }
 
-/// Fails after a timeout, with the lock still held.
+/// With `-o hard`, commits what was written under a file lock. Fails after a timeout, with the lock
+/// still held.
 pub(in crate::ops) async fn commit_before_unlock(fs: &Filesystem, key: LockKey) -> Result<()> {
     let Some(fence) = fs.committer.is_hard().then(|| fence_of(fs, key)).flatten() else {
         return Ok(());
@@ -74,12 +76,13 @@ pub(in crate::ops) async fn commit_before_unlock(fs: &Filesystem, key: LockKey) 
     Box::pin(fs.committer.commit_under(&fence)).await
 }
 
-/// Fails after a timeout, with the file still open and its locks still held.
+/// Makes the commits of a `RELEASE`. Fails after a timeout, with the file still open and its locks
+/// still held.
 pub(crate) async fn commit_before_release(fs: &Filesystem, handle: u64) -> Result<()> {
     let Some(file) = fs.files.get(handle) else { return Ok(()) };
     let _barrier = fs.barriers.raise(file.inode);
     let locks = locks_ended_by(fs, Close { handle, flush: None });
-    // The data of `NAME@fd` ends with its znode.
+    // The data of `NAME@fd` needs no commit, since this close deletes its znode.
     let is_doomed = locks.iter().any(|lock| lock.znode().is_some() && lock.handles == [handle]);
     if is_doomed {
         *file.fences() = Default::default();
@@ -92,7 +95,7 @@ pub(crate) async fn commit_before_release(fs: &Filesystem, handle: u64) -> Resul
     }
     match fs.committer.commit_named(Trigger::Release, &file).await {
         Err(failure) if failure.errno() == Errno::ETIMEDOUT => Err(failure),
-        // Any other failure was reported as a loss.
+        // The commit has already reported any failure other than a timeout as lost data.
         _ => Ok(()),
     }
 }
