@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_occasions_that_the_table_omits_commit_only_appends() {
+    fn the_triggers_that_the_table_omits_commit_only_appends() {
         let relation = Relation { is_named: true, is_callers: Some(true) };
         for trigger in [Trigger::Overwrite, Trigger::RemoveDirectory, Trigger::Stop] {
             for (letter, file) in samples() {

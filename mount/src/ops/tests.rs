@@ -259,7 +259,7 @@ async fn repeated_lookups_only_request_the_stat() {
 }
 
 #[tokio::test]
-async fn an_append_follows_concurrent_changes() {
+async fn an_append_comes_after_concurrent_changes() {
     let mount = Mount::new();
     mount.tree.create("/log", Some("a"));
     let handle = mount.open("/log", libc::O_WRONLY | libc::O_APPEND).await.unwrap();
@@ -500,7 +500,7 @@ async fn a_descriptor_of_an_ephemeral_file_is_stale_after_the_session() {
 }
 
 #[tokio::test]
-async fn a_rename_replaces_data_and_follows_open_files() {
+async fn a_rename_replaces_data_and_moves_open_files() {
     let mount = Mount::new();
     mount.tree.create("/a", Some("new"));
     mount.tree.create("/b", Some("old"));
@@ -614,7 +614,7 @@ async fn two_files_exchange_their_data() {
 }
 
 #[tokio::test]
-async fn an_open_file_follows_its_exchange_with_one_that_was_just_replaced() {
+async fn an_open_file_moves_in_an_exchange_with_one_that_was_just_replaced() {
     for (one, other) in [("/open", "/replaced"), ("/replaced", "/open")] {
         let mount = Mount::new();
         mount.tree.create("/open", Some("ours"));

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_and_busy_log_is_reported_once_and_until_it_rests() {
+    fn a_large_and_busy_log_is_reported_once_and_until_it_is_idle() {
         let mut rewrites = Rewrites::default();
         assert_eq!(warnings(&mut rewrites, 500_000, 500), 1);
         assert_eq!(rewrites.excessive(Duration::from_secs(60)), ["/log"]);

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_a_current_name_nor_a_repetition_is_refused() {
+    fn neither_a_current_name_nor_an_estale_retry_is_refused() {
         for request in REQUESTS {
             assert_eq!(refusal(request, Name::Current, false), Refuse::Never);
             for name in DOUBTS.into_iter().chain([Name::Current]) {

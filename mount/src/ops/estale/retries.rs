@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn invisible_callers_neither_replace_nor_end_each_others_repetition() {
+    fn invisible_callers_neither_replace_nor_end_each_others_estale_retry() {
         let all = EstaleRetries::default();
         for thread in [0, 1] {
             all.begin(thread, Purpose::Change, [(10, Refused)], NOW);

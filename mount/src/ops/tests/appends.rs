@@ -6,7 +6,7 @@ use super::*;
 use crate::metadata::Metadata;
 
 #[tokio::test]
-async fn an_append_with_a_lost_reply_is_not_repeated() {
+async fn an_append_with_a_lost_reply_is_not_applied_twice() {
     let mount = Mount::new();
     mount.tree.create("/log", Some("a"));
     for lost in [true, false] {

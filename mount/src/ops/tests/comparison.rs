@@ -392,7 +392,7 @@ async fn a_name_that_was_seen_before_its_event_is_reported_as_deleted_after_an_o
 }
 
 #[tokio::test]
-async fn a_comparison_follows_queued_changes_and_does_not_swallow_them() {
+async fn a_comparison_comes_after_queued_changes_and_does_not_swallow_them() {
     let (mount, filesystem) = announcing().await;
     mount.mkdir("/d/lock@eph").await.unwrap();
     // The echo of the creation makes the file count as announced.

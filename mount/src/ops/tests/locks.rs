@@ -50,7 +50,7 @@ async fn a_holder_is_fenced_after_its_contender_was_deleted_during_an_outage() {
 }
 
 #[tokio::test]
-async fn locks_stay_in_doubt_until_the_servers_have_answered_for_them() {
+async fn locks_stay_unverified_until_the_servers_have_answered_for_them() {
     let mount = Mount::new();
     let (fs, file) = (&mount.filesystem, open(&mount).await);
     lock(&mount, file, LockMode::Exclusive).await.unwrap();

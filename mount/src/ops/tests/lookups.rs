@@ -49,7 +49,7 @@ async fn a_directory_opened_during_an_outage_answers_no_later_getattr() {
 }
 
 #[tokio::test]
-async fn a_removed_directory_is_opened_only_by_the_repetition_of_a_refused_call() {
+async fn a_removed_directory_is_opened_only_by_the_estale_retry_of_a_refused_call() {
     let mount = Mount::new();
     let fs = &mount.filesystem;
     mount.tree.create("/d", None);

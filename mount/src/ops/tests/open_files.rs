@@ -84,7 +84,7 @@ async fn append_during(flags: i32, change: fn(&TestTree)) -> (Mount, u64) {
 }
 
 #[tokio::test]
-async fn a_timed_append_needs_no_acl_and_spares_a_successor() {
+async fn a_timed_append_needs_no_acl_and_spares_a_later_znode() {
     let deny = |tree: &TestTree| tree.set_acl("/log", "world:anyone:w");
     let (mount, handle) = append_during(libc::O_RDWR, deny).await;
     mount.filesystem.fsync(handle).await.unwrap();
@@ -136,7 +136,7 @@ async fn a_listing_continues_after_a_full_buffer_and_with_hard_after_a_timeout()
 }
 
 #[tokio::test]
-async fn a_repeated_open_that_cannot_prepare_itself_still_finds_the_new_file() {
+async fn a_retried_open_that_cannot_prepare_itself_still_finds_the_new_file() {
     for (request, flags) in [(OpCode::Sync, libc::O_RDWR), (OpCode::GetData, libc::O_RDONLY)] {
         let mount = Mount::new();
         let requests = CacheableRequests::new(mount.filesystem.clone());

@@ -60,7 +60,7 @@ async fn the_time_of_a_rejected_copy_does_not_reach_the_next_value() {
 }
 
 #[tokio::test]
-async fn chmod_keeps_a_concurrent_acl_and_spares_a_successor() {
+async fn chmod_keeps_a_concurrent_acl_and_spares_a_later_znode() {
     let mount = Mount::new();
     mount.tree.create("/f", Some("x"));
     mount.tree.before(OpCode::SetAcl, |tree| tree.set_acl("/f", OTHER_ACL));
@@ -181,7 +181,7 @@ async fn chmod_does_not_revive_the_times_in_an_acl_that_a_client_has_copied() {
 }
 
 #[tokio::test]
-async fn a_removal_follows_its_name_to_a_new_file_but_not_into_a_new_directory() {
+async fn a_removal_reaches_a_new_file_of_its_name_but_not_a_new_directory() {
     for is_directory_new in [false, true] {
         let mount = Mount::new();
         mount.tree.create("/d", None);

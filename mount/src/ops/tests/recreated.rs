@@ -43,7 +43,7 @@ async fn removed_while_creating(mount: Mount, path: &'static str) -> Vec<String>
 }
 
 #[tokio::test]
-async fn the_deletion_of_a_file_spares_its_successor() {
+async fn the_deletion_of_a_file_spares_a_later_znode() {
     for (created, removed) in [("/d/file", &[][..]), ("/d/unrelated", &["file"])] {
         let (mount, _) = announcing().await;
         mount.inode("/d/file").await;
@@ -55,7 +55,7 @@ async fn the_deletion_of_a_file_spares_its_successor() {
 }
 
 #[tokio::test]
-async fn a_deletion_during_an_outage_spares_the_successor() {
+async fn a_deletion_during_an_outage_spares_a_later_znode() {
     for (created, removed) in [("/d/file", &[][..]), ("/d/unrelated", &["file"])] {
         let (mount, filesystem) = announcing().await;
         mount.inode("/d/file").await;
@@ -82,7 +82,7 @@ async fn the_removal_of_the_data_of_a_directory_spares_new_data() {
 }
 
 #[tokio::test]
-async fn a_deletion_removes_the_inode_that_a_late_answer_brings_but_not_a_successor() {
+async fn a_deletion_removes_the_inode_that_a_late_answer_brings_but_not_a_later_znode() {
     for (is_successor, expected) in [(false, Ok(())), (true, Err(Errno::EBUSY))] {
         let (mount, filesystem) = announcing().await;
         let parent = mount.inode("/d").await;

@@ -5,7 +5,7 @@ use znodefs::ErrorCode;
 use super::*;
 
 #[tokio::test]
-async fn a_rejected_change_fails_with_its_errno_and_may_be_repeated() {
+async fn a_rejected_change_fails_with_its_errno_and_may_be_retried() {
     for (code, errno) in [
         (ErrorCode::NoChildrenForEphemerals, Errno::EPERM),
         (ErrorCode::SessionMoved, Errno::ESTALE),

@@ -56,7 +56,7 @@ async fn a_rename_reaches_its_target_although_the_kernel_keeps_no_directory() {
 }
 
 #[tokio::test]
-async fn an_open_that_arrives_after_the_expiry_of_the_old_name_is_repeated() {
+async fn an_open_that_arrives_after_the_expiry_of_the_old_name_is_retried() {
     let (mount, filesystem) = announcing().await;
     let parent = mount.inode("/d").await;
     let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
@@ -84,7 +84,7 @@ async fn a_target_that_is_deleted_unnoticed_during_the_replay_of_its_rename_is_r
 }
 
 #[tokio::test]
-async fn a_write_is_reported_under_the_new_name_if_the_kernel_has_not_repeated_the_rename() {
+async fn a_write_is_reported_under_the_new_name_if_the_kernel_has_not_replayed_the_rename() {
     let (mount, filesystem) = announcing().await;
     let handle = mount.open("/d/file", libc::O_WRONLY).await.unwrap();
     move_elsewhere(&mount, "/d/file", "/d/moved").await;
@@ -109,7 +109,7 @@ async fn a_refusal_waits_for_the_expiry_of_the_old_name_and_is_the_only_one() {
 }
 
 #[tokio::test]
-async fn only_the_creation_is_refused_among_requests_that_the_kernel_may_not_repeat() {
+async fn only_the_creation_is_refused_among_requests_that_the_kernel_may_not_retry() {
     for caller in [UNTRACED, ROOT_USER] {
         let (mount, filesystem) = announcing().await;
         let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
@@ -122,7 +122,7 @@ async fn only_the_creation_is_refused_among_requests_that_the_kernel_may_not_rep
 }
 
 #[tokio::test]
-async fn an_outage_keeps_the_only_repetition_for_a_name_that_is_certainly_old() {
+async fn an_outage_keeps_the_only_estale_retry_for_a_name_that_is_certainly_old() {
     let (mount, filesystem) = announcing().await;
     let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
     mount.tree.enter(SessionState::Suspended);
