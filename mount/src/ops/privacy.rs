@@ -1,5 +1,5 @@
 //! Adapts the ACLs below a directory that becomes private to the host, or shared again. Servers
-//! only the ACL of a znode itself, and `cp -a` and tar fill a directory while its mode is 700.
+//! check only the ACL of a znode itself, and `cp -a` and tar fill a directory while it is private.
 
 use std::collections::HashMap;
 use std::sync::Arc;
