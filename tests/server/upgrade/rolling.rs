@@ -1,7 +1,7 @@
 //! Takes three members from an older `znoded` to this one, one at a time and under load:
 //! `scripts/test-upgrade`. Fails after an outage, an expired session or a lost write. An older
-//! mount beside that `znoded` holds a lock and a watch meanwhile, and is then taken over. With
-//! `--and-back`, the members return to the older program in the same way.
+//! mount beside that `znoded` holds a lock and a watch meanwhile, and is then taken over under
+//! load, and again by the last release. With `--and-back`, the members return to the older program.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,7 +12,9 @@ use tokio::runtime::Runtime;
 use znodefs::acl::digest_id;
 use znodefs_tests::ensemble::SERVICE_LIMIT;
 use znodefs_tests::load::{self, Load};
-use znodefs_tests::{Background, Ensemble, Mount, Ran, Replicas, Shell, binary, wait_until};
+use znodefs_tests::{
+    Background, Ensemble, LastRelease, Mount, Ran, Replicas, Shell, binary, wait_until,
+};
 
 const SUPER: &str = "super:secret";
 const WRITERS: usize = 8;
@@ -20,6 +22,12 @@ const WRITERS: usize = 8;
 const WRITES: usize = 1000;
 /// A longer time without a write is an outage.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Publishes numbers by rename, and collects them in a file that stays open.
+const PUBLISHER: &str = r#"set -e; n=0
+    until [ -e stop ]; do
+        n=$((n + 1)); echo $n | tee $me.new; mv $me.new $me; [ "$(cat $me)" = $n ]
+    done > $me.all
+    seq $n | cmp - $me.all"#;
 
 fn main() -> Result<()> {
     let old = PathBuf::from(std::env::args_os().nth(1).context("expected the older znoded")?);
@@ -133,11 +141,29 @@ impl OldMount {
             self.program.wait_for(&format!("CREATE {name}"));
         };
         check("before");
-        self.mount.take_over(&[&servers]);
-        check("after");
+        let start = |(mount, name): (&Mount, &str)| {
+            Background::start(mount, &format!("me={name}; {PUBLISHER}"))
+        };
+        let publishers = [(&self.mount, "here"), (&other, "there")].map(start);
+        let wait_for_rounds = || {
+            for name in ["here", "there"] {
+                let round = || std::fs::read(other.join(name)).ok();
+                let before = round();
+                wait_until("a publisher goes on", SERVICE_LIMIT, || round() != before);
+            }
+        };
+        wait_for_rounds();
+        let last = LastRelease::find().map(|release| release.binary("znode-mount"));
+        for (step, program) in [binary("znode-mount")].into_iter().chain(last).enumerate() {
+            self.mount.take_over_by(&program, &[&servers]);
+            check(&format!("after-{step}"));
+            wait_for_rounds();
+            println!("  the mount has kept its lock and its watch with {}", program.display());
+        }
+        other.sh("touch stop").ok();
+        assert_eq!(publishers.map(|mut publisher| publisher.code()), [0, 0], "a write was lost");
         self.program.process().kill();
         other.sh("flock d/f true").ok();
-        println!("  the mount has kept its lock and its watch, also in the take-over");
     }
 }
 
