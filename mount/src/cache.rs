@@ -39,9 +39,9 @@ use view::{ViewOptions, effects::ViewEffect};
 
 /// How long a task waits for another one that lists the same directory. In an outage their timeouts
 /// must not add up.
-const TURN_TIMEOUT: Duration = Duration::from_millis(500);
+const LISTING_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
-type Turn = tokio::sync::OwnedMutexGuard<()>;
+type ListingGuard = tokio::sync::OwnedMutexGuard<()>;
 
 pub(crate) struct Cache {
     view: Mutex<KernelView>,
@@ -52,7 +52,7 @@ pub(crate) struct Cache {
     sweep_due: Notify,
     file_removed: Notify,
     /// A lock for each directory that is being listed, by path.
-    turns: Mutex<HashMap<Box<str>, Weak<tokio::sync::Mutex<()>>>>,
+    listing_locks: Mutex<HashMap<Box<str>, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 /// The locked view. Dropping it unlocks the view and then executes the effects.
@@ -152,7 +152,7 @@ impl Cache {
             task_ready: Notify::new(),
             sweep_due: Notify::new(),
             file_removed: Notify::new(),
-            turns: Default::default(),
+            listing_locks: Default::default(),
         }
     }
 
@@ -290,20 +290,20 @@ impl Cache {
 
     /// Locks a directory for listing, so that concurrent tasks find the listing in the cache
     /// instead of requesting it too. Returns `None` after a timeout.
-    async fn turn(&self, directory: &str) -> Option<Turn> {
-        let turn = {
-            let mut turns = self.turns.lock();
-            turns.get(directory).and_then(Weak::upgrade).unwrap_or_else(|| {
-                turns.retain(|_, turn| turn.strong_count() > 0);
-                let turn = Arc::default();
-                turns.insert(directory.into(), Arc::downgrade(&turn));
-                turn
+    async fn listing_lock(&self, directory: &str) -> Option<ListingGuard> {
+        let listing_lock = {
+            let mut listing_locks = self.listing_locks.lock();
+            listing_locks.get(directory).and_then(Weak::upgrade).unwrap_or_else(|| {
+                listing_locks.retain(|_, listing_lock| listing_lock.strong_count() > 0);
+                let listing_lock = Arc::default();
+                listing_locks.insert(directory.into(), Arc::downgrade(&listing_lock));
+                listing_lock
             })
         };
         tokio::select! {
             biased;
-            turn = turn.lock_owned() => Some(turn),
-            () = async { self.clock.sleep(TURN_TIMEOUT).await } => None,
+            listing_lock = listing_lock.lock_owned() => Some(listing_lock),
+            () = async { self.clock.sleep(LISTING_LOCK_TIMEOUT).await } => None,
         }
     }
 

@@ -93,7 +93,7 @@ pub(crate) fn serve_filesystem(
     if let Some(events) = events {
         events.attach(&served.filesystem);
     }
-    let session = served.shake_hands(device, options, runtime.clone())?;
+    let session = served.handshake(device, options, runtime.clone())?;
     served.start(session, options, runtime)?;
     Ok(served)
 }
@@ -118,7 +118,7 @@ impl Served {
     }
 
     /// Performs the FUSE handshake: reads the INIT request from `channel` and replies.
-    fn shake_hands(
+    fn handshake(
         &self,
         channel: OwnedFd,
         options: &MountOptions,

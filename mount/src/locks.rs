@@ -25,7 +25,7 @@ use crate::caller::processes::{Opening, ProcessId, Processes};
 use crate::failure::{Failure, Result};
 use crate::tree::Tree;
 use crate::tree::own_znode::OwnZnode;
-use holder::{LockedFile, PASSING};
+use holder::{HOLDER_GRACE_PERIOD, LockedFile};
 use queues::Queues;
 use registry::{Lock, LockId, Registry, ids};
 
@@ -96,7 +96,7 @@ impl Locks {
 
     /// Checks every lock with the servers after the connection or the session has changed.
     pub(crate) fn review_all(self: &Arc<Self>) {
-        self.tree.doubt();
+        self.tree.note_missed_events();
         let all = ids(self.registry().all());
         self.review(all);
     }
@@ -115,7 +115,7 @@ impl Locks {
             }
             reviewed.retain(|id| locks.registry().get(*id).is_some_and(Lock::is_lost));
             locks.held_by(0, |_| reviewed.clone()).await;
-            locks.tree.sleep(PASSING).await;
+            locks.tree.sleep(HOLDER_GRACE_PERIOD).await;
             locks.held_by(0, |_| reviewed).await;
         });
     }
@@ -168,7 +168,7 @@ impl Locks {
         let (result, fences) = tokio::join!(biased; change, holder);
         mark(false);
         // Deletions by other clients were ignored during the change, so verify the locks.
-        let result = result.inspect_err(|_| self.tree.doubt())?;
+        let result = result.inspect_err(|_| self.tree.note_missed_events())?;
         Ok((result, own.map(|id| (id, !fences.is_empty()))))
     }
 

@@ -150,7 +150,7 @@ struct Shared {
     requests_sent: AtomicU64,
     /// Incremented whenever a watch event may have been missed, so that held locks are verified
     /// again.
-    doubts: AtomicU64,
+    event_gaps: AtomicU64,
     outage: outage::Outage,
     markers: once::Markers,
     pins: acl_table::Pins,

@@ -81,7 +81,7 @@ pub(crate) struct Inode {
     pub is_accessed: bool,
     /// The zxid just before the latest watch event about the znode or its list of children.
     changed_after: Option<Zxid>,
-    openings: retired::Openings,
+    open_counts: retired::OpenCounts,
     /// How many remote renames of this file the helper has not replayed. Until it has, inotify
     /// reports the writes of older descriptors under the old name.
     pub(super) unreplayed_renames: u32,
@@ -108,7 +108,7 @@ impl Inode {
             shortest: usize::try_from(znode.stat.data_length).unwrap_or(0),
             is_accessed: number == ROOT,
             changed_after: None,
-            openings: Default::default(),
+            open_counts: Default::default(),
             unreplayed_renames: 0,
             may_go_back: false,
             lookups: 0,
@@ -357,10 +357,10 @@ impl InodeTable {
         Some(names.join("/"))
     }
 
-    /// Detaches the dentry of an inode after a remote change. With `lives_on` the inode stays live,
+    /// Detaches the dentry of an inode after a remote change. With `znode_remains` the inode stays live,
     /// because its znode still exists with another type or name.
-    pub(crate) fn vanish(&mut self, number: u64, lives_on: bool) {
-        if lives_on { self.detach(number) } else { self.end(number, Lifecycle::remove) }
+    pub(crate) fn remove_dentry(&mut self, number: u64, znode_remains: bool) {
+        if znode_remains { self.detach(number) } else { self.end(number, Lifecycle::remove) }
     }
 
     /// Marks an inode as deleted although no replay has unlinked it. Its watchers still need
@@ -394,7 +394,7 @@ impl InodeTable {
         for number in numbers {
             match self.get(number).filter(|inode| inode.existed_at() < zxid) {
                 Some(inode) if inode.is_accessed => self.displace(number),
-                Some(_) => self.vanish(number, false),
+                Some(_) => self.remove_dentry(number, false),
                 None => {}
             }
         }
@@ -470,16 +470,18 @@ impl InodeTable {
         let mut number = self.number_of(dentry, shape, &znode);
         if !self.inodes.contains_key(&number) {
             match self.find(parent, name) {
-                Some(same) if same.czxid() == znode.stat.czxid => self.vanish(same.number, true),
-                Some(successor) if successor.is_created_after(znode.stat.czxid) => {
+                Some(same) if same.czxid() == znode.stat.czxid => {
+                    self.remove_dentry(same.number, true)
+                }
+                Some(newer) if newer.is_created_after(znode.stat.czxid) => {
                     return self.insert_gone(Inode::new(number, dentry, shape, path.into(), znode));
                 }
                 Some(replaced) => self.displace(replaced.number),
                 None => {}
             }
-            match self.departed(path, shape, &znode.stat) {
-                Some(departed) => {
-                    number = departed;
+            match self.detached_by_rename(path, shape, &znode.stat) {
+                Some(detached_by_rename) => {
+                    number = detached_by_rename;
                     self.arrive(number, dentry);
                 }
                 None => self.insert(number, dentry, shape, path, znode.clone()),

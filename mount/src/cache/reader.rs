@@ -7,7 +7,7 @@ use std::time::Duration;
 use znodefs::client::Operations;
 use znodefs::{Stat, path};
 
-use super::{Cache, Turn};
+use super::{Cache, ListingGuard};
 use crate::cache::view::absence::Proof;
 use crate::failure::Result;
 use crate::options::limit::Limit;
@@ -53,7 +53,7 @@ impl Reader {
     }
 
     /// Returns the present state of a znode if that needs no request.
-    pub(super) fn recall(&self, path: &str) -> Option<Znode> {
+    pub(super) fn cached(&self, path: &str) -> Option<Znode> {
         let replies = &mut *self.cache.replies();
         // Without watch events for ACLs, a cached ACL is recent but may not be current.
         let is_current = replies.metadata.has_all_events || !self.tree.behavior().fresh;
@@ -67,13 +67,13 @@ impl Reader {
         if self.cache.replies().metadata.entry(znode).is_some() {
             return false;
         }
-        let _turn = self.turn(path::parent(znode).unwrap_or(znode)).await;
+        let _listing_lock = self.listing_lock(path::parent(znode).unwrap_or(znode)).await;
         self.cache.lock().is_absent(znode, Proof::Listing) && self.tree.may_skip(Read::Acl, znode)
     }
 
     /// Like [`Tree::fetch`].
     pub(crate) async fn fetch(&self, path: &str, known: Option<&Znode>) -> Result<Option<Znode>> {
-        match self.recall(path) {
+        match self.cached(path) {
             Some(state) => Ok(Some(state)),
             None => self.request(path, known).await,
         }
@@ -96,17 +96,19 @@ impl Reader {
     /// The sign is that the file's mzxid equals its directory's pzxid. Call this before storing
     /// `found` in an inode.
     pub(crate) async fn notice_replacement(&self, znode: &str, found: &Stat) {
-        let suspect = || self.cache.lock().replacements().suspect(znode, found);
+        let possible_replacement =
+            || self.cache.lock().replacements().possible_replacement(znode, found);
         let is_told = || {
             self.tree.service().is_filtered()
                 && self.cache.lock().announced().missed_of(znode).is_none()
         };
-        if suspect().is_some()
+        if possible_replacement().is_some()
             && !is_told()
             && self.tree.is_connected()
             && let Some(directory) = path::parent(znode)
             && let Ok(Some(directory)) = Box::pin(self.fetch(directory, None)).await
-            && let Some(replacement) = suspect().filter(|it| it.zxid == directory.stat.pzxid)
+            && let Some(replacement) =
+                possible_replacement().filter(|it| it.zxid == directory.stat.pzxid)
         {
             let mut view = self.cache.lock();
             view.replacements().replace(znode, replacement);
@@ -139,22 +141,22 @@ impl Reader {
         directory: &str,
         reading: Reading,
     ) -> Result<(Vec<String>, Stat)> {
-        let recall = || {
+        let cached = || {
             let replies = &mut *self.cache.replies();
             // With a time of zero, no cached ACL counts as expired.
             let now = if reading == Reading::Again { Duration::ZERO } else { replies.now };
             let known = replies.metadata.names(directory, now)?;
             self.tree.may_skip(Read::Children, directory).then_some(known)
         };
-        if let Some(known) = recall() {
+        if let Some(known) = cached() {
             return Ok(known);
         }
-        let _turn = self.turn(directory).await;
+        let _listing_lock = self.listing_lock(directory).await;
         let listed = self.cache.replies().metadata.listed(directory);
         if listed.is_some_and(|names| reading == Reading::Again || names >= LARGE.get()) {
             self.fetch(directory, None).await?;
         }
-        if let Some(known) = recall() {
+        if let Some(known) = cached() {
             return Ok(known);
         }
         let asked = self.cache.moment();
@@ -178,14 +180,14 @@ impl Reader {
         directory: &str,
         znodes: &[String],
     ) -> Result<Vec<Option<Znode>>> {
-        let _turn = self.turn(directory).await;
+        let _listing_lock = self.listing_lock(directory).await;
         let asked = self.cache.moment();
         let is_followed = self.cache.replies().metadata.listed(directory).is_some();
-        let recall = |path: &String| {
+        let cached = |path: &String| {
             let known = self.cache.replies().metadata.kind(path).cloned();
             known.filter(|_| self.tree.may_skip(Read::Acl, path))
         };
-        let mut kinds: Vec<_> = znodes.iter().map(recall).collect();
+        let mut kinds: Vec<_> = znodes.iter().map(cached).collect();
         let unknown = znodes.iter().zip(&mut kinds).filter(|(_, kind)| kind.is_none());
         let (paths, unknown): (Vec<_>, Vec<_>) =
             unknown.map(|(path, kind)| (path.as_str(), kind)).unzip();
@@ -199,10 +201,10 @@ impl Reader {
         Ok(kinds)
     }
 
-    async fn turn(&self, directory: &str) -> Option<Turn> {
+    async fn listing_lock(&self, directory: &str) -> Option<ListingGuard> {
         if !self.tree.is_connected() || !self.cache.replies().is_caching() {
             return None;
         }
-        self.cache.turn(directory).await
+        self.cache.listing_lock(directory).await
     }
 }

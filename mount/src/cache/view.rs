@@ -209,7 +209,7 @@ impl KernelView {
         let KernelView { described, announcer, echoes, .. } = self;
         described.trim(|znode| announcer.changes.is_pending(znode) || echoes.is_undecided(znode));
         described.reported(change);
-        announcer.hear(change, described.is_whole());
+        announcer.event_received(change, described.is_whole());
         if let Some((zxid, is_rename)) = change.zxid.zip(described.is_rename()) {
             self.proofs().keep_verdict(zxid, is_rename);
         }

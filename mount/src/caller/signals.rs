@@ -16,11 +16,11 @@ const LOCK_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// For how many polls (one second) an exiting thread waits for its FLUSH before it gets a reply
 /// anyway. Commits take that long only in an outage.
-const EXIT_LOOKS_MAX: u32 = 50;
+const EXIT_POLLS_MAX: u32 = 50;
 
 /// For how many polls a process-directed signal may stay pending for another thread before the
 /// waiting thread is interrupted instead.
-const BYSTANDER_LOOKS_MAX: u32 = 100;
+const OTHER_THREAD_POLLS_MAX: u32 = 100;
 
 /// Waits until this thread has a pending signal or has ended. Never returns for thread 0, which is
 /// in another PID namespace.
@@ -35,7 +35,7 @@ struct InterruptChecks {
     /// The current polling interval, which doubles while no signal is pending.
     quiet_pause: Duration,
     /// The consecutive checks that have found a signal for the whole process.
-    looks: u32,
+    polls: u32,
 }
 
 impl InterruptChecks {
@@ -43,15 +43,15 @@ impl InterruptChecks {
     fn next_pause(&mut self, signals: &Signals) -> Option<Duration> {
         match signals.pending() {
             PendingSignal::No => {
-                self.looks = 0;
+                self.polls = 0;
                 self.quiet_pause = (2 * self.quiet_pause).clamp(INTERVAL, LOCK_INTERVAL_MAX);
                 Some(self.quiet_pause)
             }
             // Another thread of the process may be about to handle the signal.
             PendingSignal::ForAll => {
-                self.looks += 1;
-                let looks_max = if signals.is_receiver { 1 } else { BYSTANDER_LOOKS_MAX };
-                (self.looks <= looks_max).then_some(INTERVAL)
+                self.polls += 1;
+                let polls_max = if signals.is_receiver { 1 } else { OTHER_THREAD_POLLS_MAX };
+                (self.polls <= polls_max).then_some(INTERVAL)
             }
             PendingSignal::ForThread => None,
         }
@@ -60,21 +60,21 @@ impl InterruptChecks {
 
 /// Waits until this thread is being killed or has ended. Signals that a program handles do not
 /// count, since programs do not expect them to interrupt file operations. Also returns when the
-/// thread has been closing its files at exit for `EXIT_LOOKS_MAX` checks: it no longer gets signals
+/// thread has been closing its files at exit for `EXIT_POLLS_MAX` checks: it no longer gets signals
 /// and cannot use an error. Never returns for thread 0.
 pub(crate) async fn killed(thread: u32) {
-    let mut looks_at_exit = 0;
-    wait_for(thread, |signals| (!signals.is_ending(&mut looks_at_exit)).then_some(INTERVAL)).await;
+    let mut polls_at_exit = 0;
+    wait_for(thread, |signals| (!signals.is_ending(&mut polls_at_exit)).then_some(INTERVAL)).await;
 }
 
 /// Like [`killed`], for a wait without a limit. Handled signals count if they ask the program to
 /// stop, as SIGINT does. Others do not: after SIGCHLD, a shell would take the EINTR during globbing
 /// for "no such file".
 pub(crate) async fn asked_to_stop(thread: u32) {
-    let mut looks_at_exit = 0;
+    let mut polls_at_exit = 0;
     wait_for(thread, |signals| {
-        let is_due = signals.is_ending(&mut looks_at_exit) || signals.asks_to_stop();
-        (!is_due).then_some(if looks_at_exit > 0 { INTERVAL } else { LOCK_INTERVAL_MAX })
+        let is_due = signals.is_ending(&mut polls_at_exit) || signals.asks_to_stop();
+        (!is_due).then_some(if polls_at_exit > 0 { INTERVAL } else { LOCK_INTERVAL_MAX })
     })
     .await;
 }
@@ -172,10 +172,10 @@ enum PendingSignal {
 }
 
 impl Signals {
-    fn is_ending(&self, looks_at_exit: &mut u32) -> bool {
+    fn is_ending(&self, polls_at_exit: &mut u32) -> bool {
         let stat = self.stat.as_ref();
-        *looks_at_exit += u32::from(stat.is_some_and(is_exiting));
-        self.is_fatal() || stat.is_some_and(was_killed) || *looks_at_exit > EXIT_LOOKS_MAX
+        *polls_at_exit += u32::from(stat.is_some_and(is_exiting));
+        self.is_fatal() || stat.is_some_and(was_killed) || *polls_at_exit > EXIT_POLLS_MAX
     }
 
     /// Returns whether SIGINT, SIGTERM, SIGQUIT, SIGALRM or an unhandled fatal signal is pending.

@@ -221,7 +221,7 @@ impl Announced {
                 known.kind = child.kind;
             }
             Some(_) => {}
-            None if is_announced && !directory.is_complete => self.told(znode, child),
+            None if is_announced && !directory.is_complete => self.mark_announced(znode, child),
             None if may_go_unreported => drop(self.seen.insert(znode.into())),
             None => {}
         }
@@ -250,7 +250,7 @@ impl Announced {
     }
 
     /// Records a znode as announced in this state.
-    pub(crate) fn told(&mut self, znode: &str, child: Child) {
+    pub(crate) fn mark_announced(&mut self, znode: &str, child: Child) {
         let Some((directory, name)) = self.place(znode) else { return };
         if let Some(known) = directory.children.get_mut(name) {
             let kind = if child.kind == AnnouncedKind::Unknown { known.kind } else { child.kind };
@@ -262,18 +262,18 @@ impl Announced {
     }
 
     /// Records a change of a znode's data as announced.
-    pub(super) fn told_set(&mut self, znode: &str, mzxid: Zxid) {
+    pub(super) fn mark_set(&mut self, znode: &str, mzxid: Zxid) {
         let Some((directory, name)) = self.place(znode) else { return };
         if let Some(child) = directory.children.get_mut(name) {
             (child.mzxid, child.has_data) = (mzxid, false);
         } else if !directory.is_complete {
-            self.told(znode, Child { mzxid, ..Child::default() });
+            self.mark_announced(znode, Child { mzxid, ..Child::default() });
         }
     }
 
     /// Records a znode's deletion as announced, but keeps the record of its entries for a later
     /// znode at the same path.
-    pub(super) fn told_replaced(&mut self, znode: &str) {
+    pub(super) fn mark_replaced(&mut self, znode: &str) {
         self.seen.remove(znode);
         let Some((directory, name)) = self.place(znode) else { return };
         directory.survey.removed_meanwhile(name);
@@ -283,8 +283,8 @@ impl Announced {
     }
 
     /// Records a znode's deletion as announced, and drops the record of its entries.
-    pub(super) fn told_deleted(&mut self, znode: &str) {
-        self.told_replaced(znode);
+    pub(super) fn mark_deleted(&mut self, znode: &str) {
+        self.mark_replaced(znode);
         self.release(znode);
     }
 
@@ -301,7 +301,7 @@ impl Announced {
 
     /// Remembers the type of a znode that was created complete, as the guess for short-lived znodes
     /// in its directory.
-    pub(super) fn told_created(&mut self, znode: &str, shape: Shape) {
+    pub(super) fn record_created_shape(&mut self, znode: &str, shape: Shape) {
         if let Some((directory, _)) = self.place(znode) {
             directory.gets_files = shape == Shape::File;
         }
@@ -477,8 +477,8 @@ mod tests {
         announced.surveyed("/d", vec![("a".into(), child(5, AnnouncedKind::File))]);
         announced.observe("/d/b", child(6, AnnouncedKind::File));
         assert_eq!(announced.child("/d/b"), None);
-        announced.told("/d/b", child(6, AnnouncedKind::File));
-        announced.told_deleted("/d/a");
+        announced.mark_announced("/d/b", child(6, AnnouncedKind::File));
+        announced.mark_deleted("/d/a");
         assert_eq!(announced.names("/d"), ["b"]);
         assert_eq!(announced.is_complete("/d"), Some(true));
         announced.release("/d");
@@ -519,8 +519,8 @@ mod tests {
         assert_eq!(announced.names("/d"), ["c"]);
         assert_eq!(announced.is_complete("/d"), Some(true));
         assert_eq!(announced.missed_of("/d/a"), Some(Zxid(10)));
-        announced.told("/d/a", child(11, AnnouncedKind::File));
-        announced.told_deleted("/d/b");
+        announced.mark_announced("/d/a", child(11, AnnouncedKind::File));
+        announced.mark_deleted("/d/b");
         assert_eq!(announced.missed_of("/d/b"), Some(Zxid(10)), "an older change was replayed");
         announced.settle("/d/a");
         announced.settle("/d/b");
@@ -546,13 +546,13 @@ mod tests {
     #[test]
     fn a_known_file_type_is_kept_until_its_change_is_reported() {
         let mut announced = holding("/d");
-        announced.told("/d/a", child(5, AnnouncedKind::File));
-        announced.told("/d/a", child(6, AnnouncedKind::Unknown));
+        announced.mark_announced("/d/a", child(5, AnnouncedKind::File));
+        announced.mark_announced("/d/a", child(6, AnnouncedKind::Unknown));
         assert_eq!(announced.child("/d/a").unwrap().kind, AnnouncedKind::File);
         announced.has_child("/d/a");
         assert_eq!(announced.child("/d/a").unwrap().kind, AnnouncedKind::File, "an event is due");
-        announced.told("/d/a", child(6, AnnouncedKind::Directory));
-        announced.told_set("/d/a", Zxid(8));
+        announced.mark_announced("/d/a", child(6, AnnouncedKind::Directory));
+        announced.mark_set("/d/a", Zxid(8));
         let expected = Child { mzxid: Zxid(8), ..child(6, AnnouncedKind::Directory) };
         assert_eq!(announced.child("/d/a"), Some(expected));
         announced.observe("/d/a", child(6, AnnouncedKind::File));
@@ -565,9 +565,9 @@ mod tests {
     fn changes_during_a_survey_are_merged_into_it() {
         let mut announced = holding("/d");
         let ticket = announced.begin_survey("/d").unwrap();
-        announced.told_deleted("/d/deleted");
-        announced.told_set("/d/set", Zxid(9));
-        announced.told("/d/new", child(10, AnnouncedKind::File));
+        announced.mark_deleted("/d/deleted");
+        announced.mark_set("/d/set", Zxid(9));
+        announced.mark_announced("/d/new", child(10, AnnouncedKind::File));
         let listed = ["deleted", "same", "set"].map(String::from);
         announced.listed("/d", ticket, &listed);
         let kinds = listed.map(|name| (name, child(5, AnnouncedKind::File)));

@@ -20,7 +20,7 @@ pub(crate) struct Announcer {
     is_comparison_due: bool,
     /// The last zxid of which all watch events have arrived. An idle mount gets no replies, so
     /// without this its comparison would start at the zxid of a very old reply.
-    heard: Zxid,
+    received_up_to: Zxid,
     /// The zxid of the last local write to each znode that has queued changes. Their replays record
     /// an older mzxid, and a comparison would then announce the local write again.
     set_here: HashMap<Arc<str>, Zxid>,
@@ -48,14 +48,14 @@ impl Announcer {
     }
 
     /// Records an event, and whether it is known to be the last of its transaction.
-    pub(crate) fn hear(&mut self, change: &ZnodeChange, is_last: bool) {
-        self.heard = change.zxid.filter(|_| is_last).unwrap_or(change.after);
+    pub(crate) fn event_received(&mut self, change: &ZnodeChange, is_last: bool) {
+        self.received_up_to = change.zxid.filter(|_| is_last).unwrap_or(change.after);
     }
 
     pub(crate) fn session_changed(&mut self, state: SessionState, answered: Zxid) {
         match state {
             // Events precede any reply that shows their changes.
-            SessionState::Suspended => self.announced.miss(answered.max(self.heard)),
+            SessionState::Suspended => self.announced.miss(answered.max(self.received_up_to)),
             SessionState::Expired => self.announced.expect_restore(),
             SessionState::Connected => self.is_comparison_due |= self.announced.missed().is_some(),
             _ => {}
@@ -86,10 +86,10 @@ impl Announcer {
             ZnodeChangeKind::Created => {
                 self.changes.overtake(znode, LocalChange::Created, None);
                 let kind = held.map_or(AnnouncedKind::Unknown, AnnouncedKind::of);
-                self.told_existing(znode, Child::created(zxid, kind));
+                self.mark_existing(znode, Child::created(zxid, kind));
             }
             ZnodeChangeKind::Changed => {
-                self.announced.told_set(znode, zxid);
+                self.announced.mark_set(znode, zxid);
                 if self.changes.is_pending(znode) {
                     self.set_here.insert(znode[..].into(), zxid);
                     self.changes.stop_merging(znode);
@@ -97,7 +97,7 @@ impl Announcer {
             }
             ZnodeChangeKind::Deleted => {
                 self.changes.overtake(znode, LocalChange::Removed, None);
-                self.announced.told_deleted(znode);
+                self.announced.mark_deleted(znode);
             }
         }
     }
@@ -111,16 +111,16 @@ impl Announcer {
         answered: Zxid,
     ) {
         if !self.changes.queue_suffixed(znode, shape, answered) {
-            self.announced.told_replaced(znode);
+            self.announced.mark_replaced(znode);
             self.miss(Zxid(czxid.0 - 1));
         }
     }
 
     /// Queues another inotify event for a local write.
-    pub(crate) fn set_unnoticed(&mut self, znode: &str, zxid: Zxid, omits_close: bool) {
+    pub(crate) fn reannounce_write(&mut self, znode: &str, zxid: Zxid, omits_close: bool) {
         if !self.changes.queue_own_value(znode, zxid, omits_close) {
             self.set_here.remove(znode);
-            self.announced.told_set(znode, Zxid::ZERO);
+            self.announced.mark_set(znode, Zxid::ZERO);
             self.miss(Zxid(zxid.0 - 1));
         }
     }
@@ -136,7 +136,8 @@ impl Announcer {
         // The queued changes that the rename supersedes may have recreated the znode, so its czxid
         // is unknown.
         if known.is_none() || self.changes.is_overtaken(znode) {
-            self.announced.told(znode, Child { czxid: Zxid::ZERO, ..known.unwrap_or_default() });
+            self.announced
+                .mark_announced(znode, Child { czxid: Zxid::ZERO, ..known.unwrap_or_default() });
         }
     }
 
@@ -144,7 +145,7 @@ impl Announcer {
     pub(crate) fn replacement_replayed(&mut self, znode: &str, zxid: Zxid) {
         let is_newer = self.announced.child(znode).is_some_and(|known| known.mzxid < zxid);
         if is_newer && !self.changes.is_overtaken(znode) {
-            self.announced.told_set(znode, zxid);
+            self.announced.mark_set(znode, zxid);
         }
     }
 
@@ -173,13 +174,13 @@ impl Announcer {
         match now {
             // A znode that this mount created after the deletion exists, even if the reply lacks it.
             _ if before.is_some_and(|before| before.czxid > newest) => {}
-            None => self.announced.told_deleted(znode),
+            None => self.announced.mark_deleted(znode),
             Some(_) if is_later && replayed.appeared.is_none() => {
-                self.announced.told_replaced(znode)
+                self.announced.mark_replaced(znode)
             }
             Some(now) => {
                 let shape = replayed.held.unwrap_or_else(|| now.shape(None));
-                self.told_existing(znode, Child::new(&now.stat, AnnouncedKind::of(shape)));
+                self.mark_existing(znode, Child::new(&now.stat, AnnouncedKind::of(shape)));
             }
         }
         let Some(now) = now else { return };
@@ -187,13 +188,13 @@ impl Announcer {
             self.changes.value_replayed(znode, now.stat.mzxid);
         } else if remote.compared.is_none() && self.announced.missed_of(znode).is_some() {
             // The value may have been set during an outage, so that no event will report it.
-            self.announced.told_set(znode, same.unwrap_or_default().mzxid);
+            self.announced.mark_set(znode, same.unwrap_or_default().mzxid);
         }
         self.keep_own_value(znode);
         if let Some(shape) =
             replayed.appeared.filter(|_| now.stat.version == 0 && !now.is_unfinished())
         {
-            self.announced.told_created(znode, shape);
+            self.announced.record_created_shape(znode, shape);
         }
     }
 
@@ -208,8 +209,8 @@ impl Announcer {
         let czxid = remote.zxid.unwrap_or(Zxid::ZERO);
         match appeared.map(AnnouncedKind::of) {
             _ if self.changes.is_overtaken(znode) => {}
-            Some(kind) => self.announced.told(znode, Child::created(czxid, kind)),
-            None if remote.was_there => self.announced.told_replaced(znode),
+            Some(kind) => self.announced.mark_announced(znode, Child::created(czxid, kind)),
+            None if remote.was_there => self.announced.mark_replaced(znode),
             None => {}
         }
         self.keep_own_value(znode);
@@ -219,12 +220,12 @@ impl Announcer {
         if let (Some(&own), Some(child)) = (self.set_here.get(znode), self.announced.child(znode))
             && own > child.mzxid
         {
-            self.announced.told_set(znode, own);
+            self.announced.mark_set(znode, own);
         }
     }
 
-    fn told_existing(&mut self, znode: &str, child: Child) {
-        self.announced.told(znode, child);
+    fn mark_existing(&mut self, znode: &str, child: Child) {
+        self.announced.mark_announced(znode, child);
         if let Some(parent) = path::parent(znode) {
             self.announced.has_child(parent);
         }

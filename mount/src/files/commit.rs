@@ -237,7 +237,7 @@ impl Committer {
         recipient: ErrorRecipient,
     ) -> Result<()> {
         let _turn = file.committing.lock().await;
-        self.resolve_doubt(file).await?;
+        self.resolve_in_doubt_append(file).await?;
         let Some((mut pending, mut stage)) = self.begin(file, trigger) else { return Ok(()) };
         let fences = self.fences_of_commit(file);
         let mut expiries = 0;
@@ -346,8 +346,9 @@ impl Committer {
     /// kernel's own event came too early for a watcher, or under another name.
     async fn report(&self, file: &FileHandle, commit: &Commit, stage: CommitKind, stat: Stat) {
         let mut look = file.take_look();
-        let follows_own = commit.base().is_some_and(|it| next_version(it.version) == stat.version);
-        if stage == CommitKind::Completion && !follows_own {
+        let is_next_version =
+            commit.base().is_some_and(|it| next_version(it.version) == stat.version);
+        if stage == CommitKind::Completion && !is_next_version {
             // Another client has written since this handle's last commit, perhaps during an outage.
             // The new version counts as announced, so its inotify event must cover that write and
             // close too.

@@ -610,13 +610,13 @@ impl OpenFile {
         self.cancel_truncation();
         self.starts_empty &= is_whole;
         let Some(value) = &self.value else { return };
-        let follows = match self.mode.write {
+        let takes_value = match self.mode.write {
             // A writer that has read keeps its old version, so that its commit notices the
             // conflict.
             true => !self.has_read() && self.committing.is_none(),
             false => committed.data.starts_with(&value.data),
         };
-        if follows && !self.detached && committed.version.wrapping_sub(value.version) > 0 {
+        if takes_value && !self.detached && committed.version.wrapping_sub(value.version) > 0 {
             self.value = Some(committed.clone());
         }
     }
@@ -640,7 +640,7 @@ impl OpenFile {
     /// Drops the written bytes. A truncation before them remains, for what is written next.
     pub(crate) fn discard_data(&mut self) {
         self.stream.has_failed = false;
-        self.stream.doubt = None;
+        self.stream.in_doubt = None;
         let is_truncating = self.is_truncating();
         self.changes = if is_truncating { Changes::truncation(0) } else { Changes::default() };
     }
@@ -653,7 +653,7 @@ impl OpenFile {
             changes.extend(&self.changes);
             self.changes = changes;
         } else {
-            self.stream.doubt = None;
+            self.stream.in_doubt = None;
         }
     }
 }

@@ -207,23 +207,23 @@ mod tests {
         let rows: Vec<_> = table.take_while(|line| line.starts_with('|')).collect();
         assert_eq!(rows.len(), ROWS.len());
         for (row, (start, trigger, has_descriptor, has_process)) in rows.into_iter().zip(ROWS) {
-            let (mut expected, mut blames) = (Vec::new(), Vec::new());
+            let (mut expected, mut recipients) = (Vec::new(), Vec::new());
             for (is_named, is_callers) in [(true, true), (false, true), (false, false)] {
                 let relation = Relation { is_named, is_callers: has_process.then_some(is_callers) };
                 let mut letters = String::new();
                 for (letter, file) in samples().iter().filter(|_| has_descriptor || !is_named) {
                     let recipient = decide(trigger, file, relation);
                     letters.extend(recipient.map(|_| letter));
-                    blames
+                    recipients
                         .extend(recipient.map(|recipient| format!("{recipient:?}").to_lowercase()));
                 }
                 expected.push(WORDS.iter().find(|word| word.1 == letters).expect(row).0);
             }
-            blames.dedup();
-            let (cells, blames): (Vec<_>, _) =
-                (row.split('|').map(str::trim).collect(), blames.join(", "));
+            recipients.dedup();
+            let (cells, recipients): (Vec<_>, _) =
+                (row.split('|').map(str::trim).collect(), recipients.join(", "));
             assert!(cells[1].starts_with(start), "{row}");
-            assert_eq!((&cells[2..5], cells[5]), (&expected[..], &*blames), "{row}");
+            assert_eq!((&cells[2..5], cells[5]), (&expected[..], &*recipients), "{row}");
         }
     }
 }

@@ -74,14 +74,14 @@ impl Committer {
         ready.retain(|file| !self.files.of(file.inode).iter().any(|it| it.is_streaming()));
         ready.sort_by_cached_key(|file| (file.inode, file.last_change()));
         for files in ready.chunk_by(|one, other| one.inode == other.inode) {
-            let chore = self.locks.delay_take_over();
+            let take_over_delay = self.locks.delay_take_over();
             let this = self.clone();
             let files = files.to_vec();
             tokio::spawn(async move {
                 for file in files {
                     this.commit_due(&file, Trigger::Timer).await;
                 }
-                drop(chore);
+                drop(take_over_delay);
             });
         }
     }

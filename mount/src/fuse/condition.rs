@@ -55,7 +55,7 @@ impl Served {
 
     /// Returns a sequence number of the request that the FUSE thread is processing, or `None` if
     /// the thread is idle. A number that never changes indicates a hang.
-    pub(crate) fn request_in_hand(&self) -> Option<usize> {
-        self.router.gate.occupant()
+    pub(crate) fn current_request(&self) -> Option<usize> {
+        self.router.gate.current_request()
     }
 }

@@ -49,7 +49,7 @@ impl Gate {
     }
 
     /// Returns a sequence number of the request that the FUSE thread is busy with, if any.
-    pub(super) fn occupant(&self) -> Option<usize> {
+    pub(super) fn current_request(&self) -> Option<usize> {
         Some(self.steps.load(Ordering::Relaxed)).filter(|steps| steps % 2 == 1)
     }
 

@@ -239,7 +239,7 @@ impl<'a> PendingCall<'a> {
     /// Returns whether PID 1 is about to enter a directory whose inode lock is held by a call that
     /// waits for a server. The GETATTR of the permission check is the last chance to fail PID 1
     /// before it blocks in the kernel.
-    pub(super) fn leads_init_to_a_lock(&self) -> bool {
+    pub(super) fn would_block_init(&self) -> bool {
         self.caller.thread == INIT
             && self.wait != Wait::Soft
             && matches!(self.call, Call::GetAttributes(_))
@@ -266,7 +266,7 @@ impl<'a> PendingCall<'a> {
         tokio::select! {
             biased;
             () = self.wait_for_turn(is_retry) => Ok(()),
-            errno = self.leaves_wait(), if has_caller => Err(errno),
+            errno = self.wait_aborted(), if has_caller => Err(errno),
         }
     }
 
@@ -297,7 +297,7 @@ impl<'a> PendingCall<'a> {
 
     /// Resolves to an errno when a blocked call must be aborted: by a signal, by the end of the
     /// mount, or because its caller may not block indefinitely.
-    async fn leaves_wait(&self) -> Errno {
+    async fn wait_aborted(&self) -> Errno {
         let (tree, thread) = (&self.fs.tree, self.caller.thread);
         let Router { signals, waiters, .. } = self.router;
         tokio::select! {
@@ -366,7 +366,7 @@ impl<'a> PendingCall<'a> {
 
     /// Resolves to an errno when the caller must get its reply although the attempt is still
     /// running, as when the caller is killed.
-    pub(super) async fn leaves_attempt(&self) -> Errno {
+    pub(super) async fn attempt_interrupted(&self) -> Errno {
         let thread = self.caller.thread;
         // Lock requests handle their callers' signals themselves, and no program waits for a
         // RELEASE.

@@ -77,7 +77,7 @@ impl Router {
         let is_local = || self.is_replay(caller) || status::concerns(inode, call);
         let may_wait = self.waiters.are_wanted(fs) && !is_local();
         let mut request = PendingCall::new(self, fs, (caller, inode, call), may_wait);
-        if request.leads_init_to_a_lock() {
+        if request.would_block_init() {
             return reply(Err(Errno::ETIMEDOUT));
         }
         let _locked = request.lock_directory();
@@ -110,7 +110,7 @@ impl Router {
                 biased;
                 () = &mut recalled, if has_reply => break None,
                 outcome = &mut attempt => outcome,
-                errno = request.leaves_attempt(), if has_reply => {
+                errno = request.attempt_interrupted(), if has_reply => {
                     interrupt(errno);
                     attempt.await
                 }
@@ -176,7 +176,7 @@ impl Router {
                     }
                     answer => Ok(answer),
                 },
-                None if lifetimes::is_stand_in(fs, inode) => Err(Errno::ENOENT.into()),
+                None if lifetimes::is_lock_placeholder(fs, inode) => Err(Errno::ENOENT.into()),
                 None => {
                     self.status.count_request();
                     // Thread 0 means a caller outside our PID namespace only for LOOKUP and OPEN.
@@ -217,9 +217,9 @@ fn record_name(fs: &Filesystem, directory: u64, call: &Call, answer: &Result<Ans
     };
     let Some(name) = name.and_then(|name| name.to_str()) else { return };
     let record = match answer {
-        Ok(Answer::Entry(LookupOutcome::Absent) | Answer::Done) => Sweeper::kernel_found_absent,
-        Err(failure) if failure.errno() == Errno::ENOENT => Sweeper::kernel_found_absent,
-        Ok(_) if has_suffix(name) => Sweeper::kernel_found_present,
+        Ok(Answer::Entry(LookupOutcome::Absent) | Answer::Done) => Sweeper::add_negative_dentry,
+        Err(failure) if failure.errno() == Errno::ENOENT => Sweeper::add_negative_dentry,
+        Ok(_) if has_suffix(name) => Sweeper::remove_negative_dentry,
         _ => return,
     };
     record(&mut fs.cache.lock().sweeper(), directory, name);
@@ -251,7 +251,7 @@ async fn answer_program(
     };
     match (once.await, call) {
         (Err(it), Call::Lookup(name)) if is_of_outage(&it) => {
-            let entry = lookup::keep_name(fs, inode, name).ok_or(it)?;
+            let entry = lookup::keep_dentry(fs, inode, name).ok_or(it)?;
             Ok(Answer::Entry(LookupOutcome::Found(entry, Validity::default())))
         }
         (answer, _) => answer,

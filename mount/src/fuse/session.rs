@@ -268,7 +268,7 @@ impl EventStream {
                 filesystem.cache.lock().expect_detail(detail, state);
             }
             FilterNews::IsFiltered(false) => filesystem.cache.filter_ended(),
-            FilterNews::Overflowed => filesystem.cache.lock().sweeper().hurry(),
+            FilterNews::Overflowed => filesystem.cache.lock().sweeper().request_early(),
             FilterNews::Progress(zxid) => watch_reached(&filesystem, zxid),
             _ => {}
         }

@@ -17,7 +17,7 @@ use crate::options::limit::Limit;
 
 /// The minimum time between two sweeps, and the interval for polling whether FORGETs still arrive.
 const PAUSE: Duration = Duration::from_millis(100);
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// How many rounds of subscriptions a sweep waits for when it rebuilds the watch filter.
 const ROUNDS: Limit = Limit::new(3, 1);
@@ -153,7 +153,7 @@ pub(super) async fn prune(fs: &Filesystem) {
     let mut before = usize::MAX;
     while count() < before {
         before = count();
-        fs.tree.sleep(LOOK_PAUSE).await;
+        fs.tree.sleep(POLL_PAUSE).await;
     }
     fs.cache.lock().sweeper().end_pruning(can_prune);
     kernel.return_memory().await;

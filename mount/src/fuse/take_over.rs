@@ -149,8 +149,8 @@ impl Successor {
 fn continue_session(served: &Served, options: &MountOptions) -> io::Result<FuseSession> {
     let flags = SockFlag::SOCK_CLOEXEC;
     let (kernel, channel) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, flags)?;
-    nix::unistd::write(&kernel, &made_up_init())?;
-    let session = served.shake_hands(channel, options, Handle::current())?;
+    nix::unistd::write(&kernel, &synthetic_init())?;
+    let session = served.handshake(channel, options, Handle::current())?;
     let channel = session.as_fd().as_raw_fd();
     // SAFETY: both descriptors are open, and the session remains the only owner of its own.
     Errno::result(unsafe { libc::dup3(served.device.as_raw_fd(), channel, libc::O_CLOEXEC) })?;
@@ -159,7 +159,7 @@ fn continue_session(served: &Served, options: &MountOptions) -> io::Result<FuseS
 
 /// Returns a synthetic INIT request that offers every capability. The real kernel keeps the
 /// capabilities that it negotiated with the first mount process.
-fn made_up_init() -> Vec<u8> {
+fn synthetic_init() -> Vec<u8> {
     const FUSE_INIT: u32 = 26;
     const WORDS: usize = 26;
     let mut words = [0; WORDS];

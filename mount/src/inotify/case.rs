@@ -102,16 +102,16 @@ impl Case<'_> {
                 return state;
             }
         }
-        let is_successor = self.is_newer(now.stat.czxid);
+        let is_later_znode = self.is_newer(now.stat.czxid);
         let event = match (self.remote.last, self.remote.was_there) {
             _ if self.remote.suffixed.is_some() => NameEvent::Suffixed,
             (Some(Deleted), true) => NameEvent::Deleted,
-            (Some(Created), true) if !is_successor => NameEvent::Recreated,
-            (Some(Created), false) if !is_successor => NameEvent::Created,
+            (Some(Created), true) if !is_later_znode => NameEvent::Recreated,
+            (Some(Created), false) if !is_later_znode => NameEvent::Created,
             _ => NameEvent::Nothing,
         };
         let was_file = |child: Child| child.kind == AnnouncedKind::File;
-        let is_set = self.remote.is_changed && !is_successor && self.is_new_value(now);
+        let is_set = self.remote.is_changed && !is_later_znode && self.is_new_value(now);
         let change = match child.filter(|child| child.czxid == now.stat.czxid) {
             Some(child) if was_file(child) && shape.is_directory() => Change::FirstChild,
             _ if is_set && shape.is_leaf() => Change::Value,
@@ -122,7 +122,7 @@ impl Case<'_> {
 
     fn absent(&self, announced: &Announced, inode: Option<&Inode>) -> State {
         let known = match inode {
-            Some(inode) if self.is_newer(inode.czxid()) => Known::Successor,
+            Some(inode) if self.is_newer(inode.czxid()) => Known::LaterZnode,
             Some(_) => Known::Yes,
             None if self.remote.was_there => Known::Yes,
             None if self.remote.last == Some(Created) => Known::Maybe,

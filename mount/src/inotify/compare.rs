@@ -177,7 +177,7 @@ impl Replayer {
                     Err(failure) => return Err(failure),
                 }
             }
-            let names = suspects(&self.cache.lock(), directory, listed, changed);
+            let names = children_to_compare(&self.cache.lock(), directory, listed, changed);
             Ok(names.iter().map(|name| (path::join(directory, name), is_complete)).collect())
         }
     }
@@ -269,7 +269,7 @@ impl Replayer {
 
     /// Lists a directory to find which of its unreadable entries were deleted. If the connection is
     /// lost, the next comparison finds them.
-    pub(super) async fn find_concealed(&self, directory: &str) {
+    pub(super) async fn check_unreadable(&self, directory: &str) {
         if let Ok((names, stat)) = self.tree.get_children(directory, false).await {
             let view = &mut self.cache.lock();
             view.queue_hidden_deletions(directory, &names, stat.pzxid);
@@ -279,7 +279,7 @@ impl Replayer {
 
 /// Returns the children of a directory that may differ from their announced state. `listed` is
 /// `None` if the set of names is unchanged, and `changed` is `None` if any child may have changed.
-fn suspects(
+fn children_to_compare(
     view: &KernelView,
     directory: &str,
     listed: Option<BTreeSet<String>>,

@@ -34,7 +34,7 @@ pub(super) const ROLE: Role = Role(c"znode-replay");
 pub(super) type Order = (u64, (u32, u32), ReplayCommand);
 
 /// The interval of the helper's heartbeat, which is a reply with the unused command number 0.
-pub(super) const PULSE: Duration = Duration::from_secs(1);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns whether the arguments, including the program name, are those of a helper.
 pub fn is_helper(arguments: &[OsString]) -> bool {
@@ -76,7 +76,7 @@ fn serve(mountpoint: PathBuf) -> io::Result<()> {
     send(&mut io::stdout(), announced.iter().take(WORKERS).collect::<Vec<_>>())?;
     std::thread::Builder::new().stack_size(128 * 1024).spawn(|| {
         while send(&mut io::stdout().lock(), (0_u64, 0_i32)).is_ok() {
-            std::thread::sleep(PULSE);
+            std::thread::sleep(HEARTBEAT_INTERVAL);
         }
     })?;
     // The workers are not joined: they may be blocked on a dead mount, and end with this process.

@@ -52,7 +52,7 @@ pub(crate) struct Vanishing {
     pub inode: Option<u64>,
     pub path: Box<str>,
     /// Whether the znode still exists, for example with another file type.
-    pub lives_on: bool,
+    pub znode_remains: bool,
     /// Every znode that was created at the path before this zxid is gone. A late reply to a
     /// program's lookup may add an inode for such a znode while the command runs.
     pub gone_before: Zxid,
@@ -220,8 +220,8 @@ impl Intents {
         if !is_meant && !is_gone {
             return Err(Errno::EBUSY);
         }
-        let lives_on = is_meant && meant.lives_on;
-        view.advance(ReplayProgress::Removed { inode: found.number, lives_on });
+        let znode_remains = is_meant && meant.znode_remains;
+        view.advance(ReplayProgress::Removed { inode: found.number, znode_remains });
         Ok(())
     }
 

@@ -56,7 +56,7 @@ impl Place {
             shape,
             inode: held.map(|held| held.number),
             path: case.znode.into(),
-            lives_on: how == Step::Hide,
+            znode_remains: how == Step::Hide,
             gone_before: case.gone_before(),
         };
         self.step(removal(shape), Intent::Vanish(vanishing))
@@ -161,7 +161,7 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
         steps.extend(match step {
             Step::Create => now.map(|now| place.create(znode, shape(now), now)),
             Step::Modify => now.map(|now| place.modify(znode, shape(now), now)),
-            Step::Retire => {
+            Step::RemoveEarlier => {
                 let shape =
                     view.announced().child(znode).map_or(Shape::Directory, |it| match it.kind {
                         AnnouncedKind::File => Shape::File,
@@ -316,7 +316,7 @@ pub(super) fn rename(
             shape,
             inode,
             path,
-            lives_on: false,
+            znode_remains: false,
             gone_before: Zxid::ZERO,
         }),
         (None, None) => Intent::Placeholder { shape, path, appears: false },

@@ -8,7 +8,7 @@
 //! | Absent | `known: Yes` | Remove |
 //! | Absent | `known: Maybe`, `deletion: Received` | Remove |
 //! | Absent | `known: Maybe`, `deletion: Lost` | Remove |
-//! | Absent | `known: Successor`, `deletion: Lost` | Remove |
+//! | Absent | `known: LaterZnode`, `deletion: Lost` | Remove |
 //! | Present | `held: OtherZnode` | Remove, Create |
 //! | Present | `held: OtherType` | Hide, Create |
 //! | Present | `event: Suffixed` | Create |
@@ -22,7 +22,7 @@
 //! | Compared | `difference: New` | Create |
 //! | Compared | `difference: Value` | Modify |
 //! | Compared | `difference: Nothing` | |
-//! | Compared | `held: Directory` | Retire, Create |
+//! | Compared | `held: Directory` | RemoveEarlier, Create |
 //! | Compared | `difference: Type` | Hide, Create |
 //! | Compared | `difference: Replaced`, `held: File` | Hide, Create |
 //! | Compared | `difference: Replaced` | Remove, Create |
@@ -99,7 +99,7 @@ pub(super) enum Known {
     Yes,
     /// The kernel holds the inode of a later znode at the same path, whose deletion has its own
     /// watch event.
-    Successor,
+    LaterZnode,
 }
 
 /// Whether the watch event for an absent znode's deletion has arrived.
@@ -184,7 +184,7 @@ pub(super) enum Step {
     Hide,
     /// Reports the removal of an earlier znode at the path, and leaves the inode of the present
     /// directory alone.
-    Retire,
+    RemoveEarlier,
     /// Calls rename(2). In a rename, `Remove` applies to the source, and `Create` and `Modify` to
     /// the target.
     Move,
@@ -193,13 +193,13 @@ pub(super) enum Step {
 }
 
 pub(super) fn decide(state: State) -> &'static [Step] {
-    use Step::{Create, Hide, Modify, Move, Refresh, Remove, Retire};
+    use Step::{Create, Hide, Modify, Move, Refresh, Remove, RemoveEarlier};
     match state {
         State::Absent { known, deletion } => match (known, deletion) {
             (Known::Yes, _)
             | (Known::Maybe, Deletion::Received | Deletion::Lost)
-            | (Known::Successor, Deletion::Lost) => &[Remove],
-            (Known::No | Known::Maybe | Known::Successor, _) => &[],
+            | (Known::LaterZnode, Deletion::Lost) => &[Remove],
+            (Known::No | Known::Maybe | Known::LaterZnode, _) => &[],
         },
         State::Present { held, event, change } => match (held, event, change) {
             (Holds::OtherZnode, _, _) => &[Remove, Create],
@@ -214,7 +214,7 @@ pub(super) fn decide(state: State) -> &'static [Step] {
             (_, _, Change::Nothing) => &[],
         },
         State::Compared { held, difference } => match (held, difference) {
-            (Holds::Directory, Difference::Type | Difference::Replaced) => &[Retire, Create],
+            (Holds::Directory, Difference::Type | Difference::Replaced) => &[RemoveEarlier, Create],
             (Holds::File, Difference::Replaced) | (_, Difference::Type) => &[Hide, Create],
             (_, Difference::Replaced) => &[Remove, Create],
             (_, Difference::New) => &[Create],
@@ -253,7 +253,7 @@ mod tests {
         use Difference::{New, Replaced, Type};
         use NameEvent::{Created, Deleted, Recreated, Suffixed};
         let mut states = Vec::new();
-        for known in [Known::No, Known::Maybe, Known::Yes, Known::Successor] {
+        for known in [Known::No, Known::Maybe, Known::Yes, Known::LaterZnode] {
             let deletions = [Deletion::Received, Deletion::Coming, Deletion::Lost];
             states.extend(deletions.map(|deletion| State::Absent { known, deletion }));
         }

@@ -179,7 +179,7 @@ impl Replayer {
                 drop(slot);
                 self.cache.wake_replayer();
             }
-            Task::FindConcealed(directory) => Box::pin(self.find_concealed(&directory)).await,
+            Task::CheckUnreadable(directory) => Box::pin(self.check_unreadable(&directory)).await,
         }
     }
 
@@ -239,9 +239,9 @@ impl Replayer {
     ) -> Case<'a> {
         let view = self.cache.lock();
         let later = view.changes().later_changes(znode, number);
-        let has_successor =
+        let has_later_znode =
             |now: &Znode| view.inodes().at_path(znode).any(|it| it.czxid() > now.stat.czxid);
-        let now = reading.now.as_ref().filter(|now| !(later.is_deleted && has_successor(now)));
+        let now = reading.now.as_ref().filter(|now| !(later.is_deleted && has_later_znode(now)));
         let as_of = reading.as_of.max(remote.zxid.unwrap_or(Zxid::ZERO));
         Case { znode, remote, later, now, as_of, former_shape: None }
     }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::WORKERS;
-use super::helper::{Order, PULSE, ROLE};
+use super::helper::{HEARTBEAT_INTERVAL, Order, ROLE};
 use crate::kernel::{ReplayAction, ReplayCommand, ReplayError};
 use crate::naming;
 use crate::system::{receive, send};
@@ -30,8 +30,8 @@ const CHECKS_MAX: u32 = 5;
 
 /// After how many missed heartbeats the helper is reported as hung, and after how many it is
 /// replaced. They are counted rather than timed, so a pause of the whole machine counts once.
-const SILENCE_REPORTED: u32 = 4;
-const SILENCE_MAX: u32 = 10;
+const MISSED_HEARTBEATS_REPORTED: u32 = 4;
+const MISSED_HEARTBEATS_MAX: u32 = 10;
 
 /// Why programs miss events for remote changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -76,7 +76,7 @@ struct SharedHelper {
     /// The helper's standard input while it is running.
     pipe: Mutex<Option<ChildStdin>>,
     is_stopped: AtomicBool,
-    missed_pulses: AtomicU32,
+    missed_heartbeats: AtomicU32,
 }
 
 impl ReplayHelper {
@@ -142,7 +142,8 @@ impl ReplayHelper {
     /// since.
     pub(crate) fn defect(&self) -> Option<EventsDefect> {
         let unmounted = self.unreachable.lock().is_some().then_some(EventsDefect::Unmounted);
-        let is_silent = self.shared.missed_pulses.load(Ordering::Relaxed) >= SILENCE_REPORTED;
+        let is_silent =
+            self.shared.missed_heartbeats.load(Ordering::Relaxed) >= MISSED_HEARTBEATS_REPORTED;
         is_silent.then_some(EventsDefect::Silent).or(unmounted).or(self.defect.get().copied())
     }
 
@@ -257,16 +258,16 @@ impl SharedHelper {
     /// program's.
     fn wait_for_output(&self, process: &mut Child, replies: &BufReader<ChildStdout>) {
         let mut output = [PollFd::new(replies.get_ref().as_fd(), PollFlags::POLLIN)];
-        let timeout = PollTimeout::try_from(PULSE).unwrap_or(PollTimeout::MAX);
+        let timeout = PollTimeout::try_from(HEARTBEAT_INTERVAL).unwrap_or(PollTimeout::MAX);
         while replies.buffer().is_empty()
             && matches!(poll(&mut output, timeout), Ok(0) | Err(Errno::EINTR))
         {
-            if self.missed_pulses.fetch_add(1, Ordering::Relaxed) + 1 == SILENCE_MAX {
+            if self.missed_heartbeats.fetch_add(1, Ordering::Relaxed) + 1 == MISSED_HEARTBEATS_MAX {
                 tracing::warn!("the replay helper process does not respond; killing it");
                 let _ = process.kill();
             }
         }
-        self.missed_pulses.store(0, Ordering::Relaxed);
+        self.missed_heartbeats.store(0, Ordering::Relaxed);
     }
 
     /// Passes the helper's replies to the waiting tasks until the helper exits.

@@ -239,15 +239,15 @@ impl Locks {
     }
 
     fn is_verified(&self) -> bool {
-        self.verified.load(Ordering::Relaxed) == self.tree.doubts()
+        self.verified.load(Ordering::Relaxed) == self.tree.event_gaps()
     }
 
     /// Asks the servers which fenced locks still exist, if a deletion may have been missed.
     pub(crate) async fn verify(&self) -> Result<()> {
         while !self.is_verified() {
-            let doubts = self.tree.doubts();
+            let event_gaps = self.tree.event_gaps();
             match self.find_broken().await {
-                Ok(()) => drop(self.verified.fetch_max(doubts, Ordering::Relaxed)),
+                Ok(()) => drop(self.verified.fetch_max(event_gaps, Ordering::Relaxed)),
                 Err(error) if error == Error::SessionExpired || error.is_outcome_unknown() => {}
                 Err(error) => return Err(error.into()),
             }

@@ -11,7 +11,7 @@ use crate::formats::{convert, v1};
 pub(crate) use file::LockedFile;
 
 /// How long a new lock may take to pass from `$(sudo mkdir …)` to its script.
-pub(crate) const PASSING: Duration = Duration::from_secs(1);
+pub(crate) const HOLDER_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Holder {
@@ -112,9 +112,9 @@ impl Holder {
                 let runs = |one: &ProcessId| lineage.contains(one) || processes.runs(*one);
                 let holder = candidates.iter().copied().find(runs);
                 // The nearest running process may be a short-lived `sudo`. It is the final holder
-                // only once it or a descendant makes a call, or after `PASSING`.
+                // only once it or a descendant makes a call, or after `HOLDER_GRACE_PERIOD`.
                 let is_creator = holder == candidates.first().copied();
-                let has_passed = !is_creator && processes.now() >= since + PASSING;
+                let has_passed = !is_creator && processes.now() >= since + HOLDER_GRACE_PERIOD;
                 let is_settled = has_passed || holder.is_none() || distance(holder).is_some();
                 let settled = is_settled.then(|| Holder::Nearest(holder.into_iter().collect()));
                 Finding { distance: distance(holder), settled }

@@ -148,7 +148,7 @@ impl Queues {
         let contender = granted.clone();
         let replaced = self.table().granted(key, process, asked, granted);
         if replaced.as_ref() != Some(&contender) {
-            self.start_to_guard(queue, key, contender);
+            self.watch_contender(queue, key, contender);
         }
         if let Some(replaced) = replaced {
             leave(&self.tree, replaced).await;
@@ -173,7 +173,7 @@ impl Queues {
         } else {
             tokio::select! {
                 biased;
-                swept = self.remove_leftovers(request.waiting.is_some()) => swept?,
+                cleanup = self.remove_leftovers(request.waiting.is_some()) => cleanup?,
                 () = interrupted(thread) => return Err(Errno::EINTR.into()),
             }
             let now = self.tree.now();
@@ -243,7 +243,7 @@ impl Queues {
     }
 
     /// Watches a contender that holds a lock, in case it is deleted.
-    fn start_to_guard(&self, queue: LockQueue<Tree>, key: LockKey, held: LockTicket) {
+    fn watch_contender(&self, queue: LockQueue<Tree>, key: LockKey, held: LockTicket) {
         let queues = self.clone();
         tokio::spawn(async move {
             loop {
@@ -299,7 +299,7 @@ impl Queues {
         let may = queue.may_replace(&new, &old).await.unwrap_or(false);
         let is_replaced = may && self.table().weakened(key, &old.contender, new.clone());
         if is_replaced {
-            self.start_to_guard(queue, key, new);
+            self.watch_contender(queue, key, new);
             leave(&self.tree, old).await;
         } else {
             leave(&self.tree, new).await;
@@ -365,7 +365,7 @@ impl PendingLock {
         let outcome = tokio::select! {
             biased;
             () = result.closed() => Err(Errno::EINTR.into()),
-            outcome = self.stand(&mut own, listing) => outcome,
+            outcome = self.wait_for_grant(&mut own, listing) => outcome,
         };
         match outcome {
             // The request was cancelled at the same moment: pass the lock on.
@@ -382,7 +382,11 @@ impl PendingLock {
         }
     }
 
-    async fn stand(&self, own: &mut LockTicket, listing: Option<FirstListing>) -> Result<()> {
+    async fn wait_for_grant(
+        &self,
+        own: &mut LockTicket,
+        listing: Option<FirstListing>,
+    ) -> Result<()> {
         let waits = self.request.waiting.is_some();
         let shared = self.shared_before.as_ref();
         let position = match listing {

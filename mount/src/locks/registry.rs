@@ -428,11 +428,11 @@ impl Registry {
 
     /// Returns the held locks at and below a path.
     pub(crate) fn within(&self, path: &str) -> Vec<LockId> {
-        let following = self.by_path.range((path.to_string(), LockId(0))..);
-        let following = following.take_while(|(other, _)| other.starts_with(path));
+        let from_path = self.by_path.range((path.to_string(), LockId(0))..);
+        let from_path = from_path.take_while(|(other, _)| other.starts_with(path));
         let is_held =
             |(other, id): &&(String, LockId)| is_within(other, path) && !self.locks[id].is_lost();
-        following.filter(is_held).map(|(_, id)| *id).collect()
+        from_path.filter(is_held).map(|(_, id)| *id).collect()
     }
 
     /// Moves the locks at and below `from` after a rename that created their znodes again.

@@ -32,11 +32,11 @@ impl Locks {
 
     /// Returns whether the locks are quiesced for a take-over: a successor can continue all
     /// background tasks, and all `calls` pending requests wait for a file lock.
-    pub(crate) fn is_quiet(&self, calls: usize) -> bool {
+    pub(crate) fn is_quiesced(&self, calls: usize) -> bool {
         let is_outage = !self.tree.is_connected() || self.tree.service().is_read_only();
         Arc::strong_count(&self.background_tasks) == 1
             && (is_outage || self.deletions().is_empty())
-            && calls == self.queues.resting_waiters(is_outage)
+            && calls == self.queues.resumable_waiters(is_outage)
     }
 
     pub(crate) fn save(&self) -> SavedLocks {

@@ -21,8 +21,9 @@ fn works_under(holder: &Holder, lineage: &[ProcessId], runs: impl Fn(ProcessId) 
     let Some(creator) = candidates.first() else { return false };
     let is_younger = |it: &ProcessId| (it.started, it.pid) >= (creator.started, creator.pid);
     let parent = lineage.iter().position(|it| Some(it) == candidates.get(1));
-    let follows = parent.is_some_and(|at| lineage[..at].last().is_none_or(is_younger));
-    lineage.contains(creator) || follows && !runs(*creator)
+    let is_parent_or_later_child =
+        parent.is_some_and(|at| lineage[..at].last().is_none_or(is_younger));
+    lineage.contains(creator) || is_parent_or_later_child && !runs(*creator)
 }
 
 impl Locks {

@@ -236,7 +236,7 @@ impl Access {
     /// `before` to `directory`; `None` if the znode's ACL stays. While a znode is private to its
     /// host or below an access rule it keeps its mode, which decides how far it is shared again
     /// later.
-    pub(super) fn rehomed(
+    pub(super) fn acl_for_new_parent(
         &self,
         [before, directory]: [&[Acl]; 2],
         acl: &[Acl],

@@ -32,7 +32,7 @@ pub(super) const NESTING: &str = "mkdir in a lock area takes a lock: for an area
 
 /// Whose session keeps a znode alive.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Keeper {
+enum OwningMount {
     ThisMount,
     OtherMount,
     /// The lock has ended.
@@ -72,18 +72,18 @@ fn lock_of(fs: &Filesystem, parent: u64, path: &str, znode: &Znode) -> Option<(S
 
 /// Finds out which mount's session owns a lock. Sends no transaction, since a script that is
 /// refused may retry in a tight loop.
-async fn keeper_of(fs: &Filesystem, path: &str, stat: &Stat) -> Result<Keeper> {
+async fn owning_mount(fs: &Filesystem, path: &str, stat: &Stat) -> Result<OwningMount> {
     if fs.locks.holds(path, stat, None) {
-        return Ok(Keeper::ThisMount);
+        return Ok(OwningMount::ThisMount);
     }
     let ephemeral = if may_be_lock_directory(stat) { &path::join(path, HOLDER) } else { path };
     let (caught_up, found) = (fs.tree.catch_up(), fs.tree.probe(ephemeral));
     caught_up.await?;
     // The czxid is 0 if an ACL hides the stat.
     Ok(match found.await?.filter(|found| found.czxid <= stat.czxid) {
-        Some(found) if fs.tree.own_session(&found).is_some() => Keeper::ThisMount,
-        Some(_) => Keeper::OtherMount,
-        None => Keeper::None,
+        Some(found) if fs.tree.own_session(&found).is_some() => OwningMount::ThisMount,
+        Some(_) => OwningMount::OtherMount,
+        None => OwningMount::None,
     })
 }
 
@@ -108,7 +108,7 @@ pub(super) async fn check_change(
     znode: &Znode,
 ) -> Result<()> {
     let Some(lock) = lock_of(fs, parent, path, znode) else { return Ok(()) };
-    if Box::pin(keeper_of(fs, path, &znode.stat)).await? != Keeper::OtherMount {
+    if Box::pin(owning_mount(fs, path, &znode.stat)).await? != OwningMount::OtherMount {
         return Ok(());
     }
     let remedy = "it ends with its host; to break it, use 'znode rm -r'";
@@ -134,9 +134,9 @@ fn possible_lock(fs: &Filesystem, number: u64) -> Option<Box<Inode>> {
 pub(super) async fn admits_files(fs: &Filesystem, directory: &Inode) -> Result<bool> {
     let Inode { parent, path, znode, .. } = directory;
     let Some(lock) = lock_of(fs, *parent, path, znode) else { return Ok(false) };
-    match keeper_of(fs, path, &znode.stat).await? {
-        Keeper::ThisMount => Ok(true),
-        Keeper::OtherMount => Err(refusal(fs, Topic::ForeignDirectory, lock, NESTING).await),
-        Keeper::None => Err(Errno::ENOENT.into()),
+    match owning_mount(fs, path, &znode.stat).await? {
+        OwningMount::ThisMount => Ok(true),
+        OwningMount::OtherMount => Err(refusal(fs, Topic::ForeignDirectory, lock, NESTING).await),
+        OwningMount::None => Err(Errno::ENOENT.into()),
     }
 }

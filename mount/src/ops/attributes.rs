@@ -32,12 +32,12 @@ pub(crate) async fn setattr(
     change: AttributeChange,
 ) -> Result<FileAttr> {
     fs.access.check_writable()?;
-    if let Ok(followed) = fs.cache.live_inode(number) {
+    if let Ok(before_proof) = fs.cache.live_inode(number) {
         files::prove_rename(fs, number).await?;
         // If an inferred remote rename has just proved wrong, a call by path must reach the new
         // file instead of this inode.
         if handle.is_none() {
-            in_place(fs, &followed)?;
+            in_place(fs, &before_proof)?;
         }
     }
     let meant = &fs.cache.inode(number)?;
@@ -158,15 +158,15 @@ async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
         return Box::pin(set_times(fs, caller, meant, change)).await;
     }
     let target = inode.target();
-    let (content, repeated) =
-        tokio::join!(fs.tree.content_of(&target), Box::pin(acl_to_repeat(fs, &inode)));
+    let (content, same_acl) =
+        tokio::join!(fs.tree.content_of(&target), Box::pin(acl_to_set_again(fs, &inode)));
     let Content { data, stat } = content?;
     in_place(fs, &inode)?;
     let set = Box::pin(fs.tree.update_data(&target, data, stat.version, None));
-    let touched = match repeated {
+    let touched = match same_acl {
         Some(Znode { acl, stat, .. }) => {
-            let repeat = || target.send_acl(&fs.tree, &acl, Some(stat.aversion));
-            fs.tree.send_before(set, repeat).await.0
+            let set_acl_again = || target.send_acl(&fs.tree, &acl, Some(stat.aversion));
+            fs.tree.send_before(set, set_acl_again).await.0
         }
         None => set.await,
     };
@@ -181,7 +181,7 @@ async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
 
 /// Returns the state of a touched znode, if setting its ACL again makes other mounts raise
 /// `IN_ATTRIB` and has no other effect.
-async fn acl_to_repeat(fs: &Filesystem, inode: &Inode) -> Option<Znode> {
+async fn acl_to_set_again(fs: &Filesystem, inode: &Inode) -> Option<Znode> {
     if !fs.tree.service().is_filtered() {
         return None;
     }

@@ -87,7 +87,7 @@ impl NewFile<'_> {
 
     /// Turns an exclusive creation without a suffix into a lock if its directory is a lock area.
     /// Commands such as `mkdir -p`, which accept an existing name, take no lock.
-    async fn follow(&mut self, caller: Caller, directory: &Znode) {
+    async fn apply_lock_area(&mut self, caller: Caller, directory: &Znode) {
         let is_in_area = is_lock_area(&directory.acl);
         self.is_area_lock =
             is_in_area && caller.inspect(Caller::program).await != Program::Idempotent;
@@ -310,13 +310,13 @@ async fn create_in_place(
         let reported = fs.cache.reported_state(&new.directory.path);
         let known = reported.filter(|it| new.directory.is(&it.stat));
         let known = known.unwrap_or_else(|| new.directory.znode.clone());
-        new.follow(caller, &known).await;
+        new.apply_lock_area(caller, &known).await;
         new.parent = Target::with_acl(&new.directory.path, &known.stat);
         if let Some(created) = create_znode(fs, caller, new).await.unless(ErrorCode::BadVersion)? {
             return Ok(created);
         }
         let present = Box::pin(refresh(fs, &new.directory)).await?;
-        new.follow(caller, &present.znode).await;
+        new.apply_lock_area(caller, &present.znode).await;
         (new.parent, new.directory) = (present.target(), present);
     }
     create_znode(fs, caller, new).await

@@ -22,7 +22,7 @@ use super::cacheable::{self, LookupOutcome, Validity, has_lost_its_name};
 use super::directories::ListingValidity;
 use super::files::{self, Opened};
 use super::lookup::refresh::{NO_INODE, refresh_all};
-use super::lookup::{self, LookupReply, following};
+use super::lookup::{self, LookupReply, retry_if_renamed};
 use crate::cache::Outcome;
 use crate::cache::view::renames::LATE_REQUEST;
 use crate::caller::Caller;
@@ -30,7 +30,7 @@ use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result, require};
 use crate::tree::Content;
 pub(crate) use policy::Request;
-use policy::{Name, Refuse};
+use policy::{DentryState, Refuse};
 use retries::{EstaleRetry, Purpose, Reached};
 
 /// The maximum number of attempts while others rename or replace the file of a change.
@@ -71,7 +71,7 @@ impl EstaleCheck<'_> {
                 Err(refusal) => Ok(Err(refusal)),
             }
         };
-        let result = match following(self.fs, inode, attempt).await {
+        let result = match retry_if_renamed(self.fs, inode, attempt).await {
             Ok(Err(refusal)) => return Err(refusal),
             result => result.flatten(),
         };
@@ -80,7 +80,7 @@ impl EstaleCheck<'_> {
             _ => !was_removed && has_lost_its_name(self.fs, inode),
         };
         if has_found_removal {
-            self.check(request, inode, Name::Removed, &[inode]).await?;
+            self.check(request, inode, DentryState::Removed, &[inode]).await?;
         }
         if request == Request::Open && !result.as_ref().is_err_and(|it| it.errno() == Errno::ESTALE)
         {
@@ -100,7 +100,7 @@ impl EstaleCheck<'_> {
         let fs = self.fs;
         // The ESTALE retry of a rename may have looked up only one of its two directories, and
         // start its other path at the second. One is enough to recognize the retry.
-        let suspect = inodes.iter().filter(|it| self.name(request, **it) != Name::Current);
+        let suspect = inodes.iter().filter(|it| self.name(request, **it) != DentryState::Current);
         if let Some(&inode) = suspect.max_by_key(|it| self.is_retried(request, **it)) {
             self.check(request, inode, self.name(request, inode), inodes).await?;
         }
@@ -122,7 +122,7 @@ impl EstaleCheck<'_> {
             // name. `ESTALE` then only keeps the kernel from treating the wrong inode as removed.
             let is_entry = !inodes.contains(&inode);
             if !(inode == NO_INODE || is_entry && self.purpose() > Some(Purpose::Read)) {
-                self.check(request, inode, Name::Old, inodes).await?;
+                self.check(request, inode, DentryState::Old, inodes).await?;
             }
         }
         fs.estale_retries.end(self.caller.thread);
@@ -132,11 +132,11 @@ impl EstaleCheck<'_> {
     /// `LOOKUP`.
     pub(crate) async fn look_up(&self, parent: u64, name: &OsStr) -> Result<LookupOutcome> {
         let EstaleCheck { fs, caller, .. } = *self;
-        let was_current = self.name(Request::Change, parent) == Name::Current;
+        let was_current = self.name(Request::Change, parent) == DentryState::Current;
         let is_retrying = self.purpose().is_some() && Box::pin(self.prepare_retry()).await;
         let lookup = Box::pin(self.find(parent, name));
         let outcome = cacheable::looked_up(fs, caller, (parent, name), lookup).await?;
-        let is_current = was_current && self.name(Request::Change, parent) == Name::Current;
+        let is_current = was_current && self.name(Request::Change, parent) == DentryState::Current;
         if !is_current && fs.tree.now() > self.time + LATE_REQUEST / 2 {
             // This `LOOKUP` was slow. Extend the time during which the directory counts as reached
             // by an old dentry, so that the system call's last request still gets `ESTALE`.
@@ -155,7 +155,7 @@ impl EstaleCheck<'_> {
         let found = entry.attributes.ino.0;
         record(Some(found));
         if !is_retrying && fs.cache.lock().pending_renames().has_two_names(found) {
-            let checked = self.check(Request::NewName, found, Name::Old, &[]).await;
+            let checked = self.check(Request::NewName, found, DentryState::Old, &[]).await;
             checked.inspect_err(|_| fs.forget(found, 1))?;
         }
         // Without cached attributes, a stat(2) through an old dentry sends a `GETATTR`, which can
@@ -215,7 +215,7 @@ impl EstaleCheck<'_> {
         let name = self.name(Request::Absent, parent);
         let may_have_entry =
             || self.fs.cache.inodes().iter().any(|it| it.parent == parent && entry == &*it.name);
-        if matches!(name, Name::Old | Name::Expired) && may_have_entry() {
+        if matches!(name, DentryState::Old | DentryState::Expired) && may_have_entry() {
             return Ok(());
         }
         self.check(Request::Absent, parent, name, &[parent]).await
@@ -293,7 +293,7 @@ impl EstaleCheck<'_> {
         }
     }
 
-    fn name(&self, request: Request, inode: u64) -> Name {
+    fn name(&self, request: Request, inode: u64) -> DentryState {
         let Filesystem { cache, tree, .. } = self.fs;
         // A dentry that has just expired does not matter with `-o fresh`, which looks up each
         // component during the call. Nor does it for a read in an outage, whose ESTALE retry would
@@ -302,18 +302,24 @@ impl EstaleCheck<'_> {
         let matters = || !tree.behavior().fresh && (is_change || tree.is_connected());
         let view = cache.lock();
         if view.inodes().get(inode).is_some_and(|it| it.has_lost_its_name()) {
-            Name::Removed
+            DentryState::Removed
         } else if view.pending_renames().has_old_name(inode) {
-            Name::Old
+            DentryState::Old
         } else if view.pending_renames().had_old_name(inode, self.retry.refused_at) && matters() {
-            Name::Expired
+            DentryState::Expired
         } else {
-            Name::Current
+            DentryState::Current
         }
     }
 
     /// Applies the [`policy`] to an inode. `named` are the inodes of the request.
-    async fn check(&self, request: Request, inode: u64, name: Name, named: &[u64]) -> Result<()> {
+    async fn check(
+        &self,
+        request: Request,
+        inode: u64,
+        name: DentryState,
+        named: &[u64],
+    ) -> Result<()> {
         match policy::refusal(request, name, self.is_retried(request, inode)) {
             Refuse::Never => Ok(()),
             condition => Box::pin(self.refuse_if(condition, request, inode, named)).await,

@@ -113,7 +113,7 @@ async fn give_back_if_lost(fs: &Filesystem, caller: Caller, name: (u64, &OsStr))
 /// system call gets a placeholder inode, with one lookup counted. The next request either removes
 /// the placeholder, or walks through it as `rm lock/pid` does. The program gets `ENOENT` in both
 /// cases.
-pub(super) async fn find_stand_in(
+pub(super) async fn find_lock_placeholder(
     fs: &Filesystem,
     caller: Caller,
     (parent, name): (u64, &OsStr),
@@ -144,8 +144,8 @@ pub(super) async fn find_stand_in(
     Some(fs.cache.lock().add_placeholder(Dentry::new(parent, name), shape, ""))
 }
 
-/// Returns whether an inode is the placeholder for a lost lock from [`find_stand_in`].
-pub(crate) fn is_stand_in(fs: &Filesystem, inode: u64) -> bool {
+/// Returns whether an inode is the placeholder for a lost lock from [`find_lock_placeholder`].
+pub(crate) fn is_lock_placeholder(fs: &Filesystem, inode: u64) -> bool {
     fs.cache.inodes().get(inode).is_some_and(|inode| inode.path.is_empty())
 }
 

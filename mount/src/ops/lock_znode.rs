@@ -104,7 +104,7 @@ pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle
         end_with(fs, fence.id, ended);
     }
     if is_fenced && !new.is_current {
-        fs.tree.doubt();
+        fs.tree.note_missed_events();
     }
     if is_fenced && excludes {
         fs.committer.fence_truncations(thread, &fence).await;
@@ -163,7 +163,7 @@ pub(super) fn end_with(fs: &Filesystem, id: LockId, ended: Waiting<()>) {
 }
 
 async fn expire(locks: &Arc<Locks>, committer: &Committer, id: LockId) -> Option<()> {
-    let chore = locks.delay_take_over();
+    let take_over_delay = locks.delay_take_over();
     let process_of = |lock: &Lock| lock.znode()?.process;
     let (holder, ended) = locks.registry().get(id).map(|it| (it.holder.clone(), process_of(it)))?;
     let goes_on = inspect(&locks.processes, move |processes| holder.runs(processes)).await;
@@ -180,7 +180,7 @@ async fn expire(locks: &Arc<Locks>, committer: &Committer, id: LockId) -> Option
         let lock = locks.registry().end(id)?;
         committer.end_lock(&lock).await;
     }
-    drop(chore);
+    drop(take_over_delay);
     locks.delete(znode).await;
     Some(())
 }

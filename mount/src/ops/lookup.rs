@@ -11,7 +11,7 @@ use znodefs::client::Operations;
 use znodefs::{ErrorCode, SessionId, path};
 
 use super::access::{Ownership, want};
-use super::lifetimes::{find_stand_in, fits, holds};
+use super::lifetimes::{find_lock_placeholder, fits, holds};
 use super::{Filesystem, area};
 use crate::cache::recent::Act;
 use crate::cache::view::absence::Proof;
@@ -51,11 +51,11 @@ pub(crate) async fn lookup(
         Some(entry(fs, &mut view, &inode))
     };
     let request = || request_entry(fs, caller, parent, name);
-    let found = fs.tree.or_known(following(fs, parent, request), known).await;
+    let found = fs.tree.or_known(retry_if_renamed(fs, parent, request), known).await;
     if found.as_ref().is_err_and(|failure| failure.errno() == Errno::ENOENT)
-        && let Some(stand_in) = find_stand_in(fs, caller, (parent, name)).await
+        && let Some(placeholder) = find_lock_placeholder(fs, caller, (parent, name)).await
     {
-        let mut reply = entry(fs, &mut fs.cache.lock(), &stand_in);
+        let mut reply = entry(fs, &mut fs.cache.lock(), &placeholder);
         // In a sticky directory, the kernel lets only the owner remove the placeholder of a lost
         // lock.
         reply.attributes.uid = caller.uid;
@@ -65,7 +65,7 @@ pub(crate) async fn lookup(
 }
 
 /// Runs a read, and retries it if it has failed because a rename has moved the inode meanwhile.
-pub(super) async fn following<T, F: Future<Output = Result<T>>>(
+pub(super) async fn retry_if_renamed<T, F: Future<Output = Result<T>>>(
     fs: &Filesystem,
     inode: u64,
     read: impl Fn() -> F,
@@ -85,7 +85,7 @@ pub(super) async fn following<T, F: Future<Output = Result<T>>>(
 /// After an error, Linux 6.12 would drop the dentry with the mounts and working directories below
 /// it (`fuse_dentry_revalidate`). The reply must not be cached, so that the next request fails
 /// instead.
-pub(crate) fn keep_name(fs: &Filesystem, parent: u64, name: &OsStr) -> Option<LookupReply> {
+pub(crate) fn keep_dentry(fs: &Filesystem, parent: u64, name: &OsStr) -> Option<LookupReply> {
     let mut view = fs.cache.lock();
     let held = view.inodes().find(parent, name.to_str()?);
     let held = held.filter(|it| it.is_accessed && it.znode.stat.ephemeral_owner == SessionId(0));

@@ -34,7 +34,7 @@ pub(super) fn adapt_to_rename(
     for source in sources {
         let parent = path::parent(&source.path).and_then(|parent| parents.get(parent));
         let [before, after] = parent.unwrap_or(directories);
-        let new = fs.access.rehomed([before, after], &source.acl, source.is_directory());
+        let new = fs.access.acl_for_new_parent([before, after], &source.acl, source.is_directory());
         let old = source.acl.as_slice().into();
         source.acl = new.unwrap_or(std::mem::take(&mut source.acl));
         // A subdirectory that stays private keeps its contents private.
@@ -65,7 +65,7 @@ async fn adapt(
     while let Some(znode) = fs.reader.fetch_exactly(path, None).await? {
         let is_directory = znode.shape(None).is_directory();
         let mut acl = znode.acl.clone();
-        if let Some(new) = fs.access.rehomed([before, after], &acl, is_directory) {
+        if let Some(new) = fs.access.acl_for_new_parent([before, after], &acl, is_directory) {
             // Drop times that a tool has copied with another znode's ACL: any `setACL` would make
             // them valid.
             let mut metadata = Metadata::of(&new);

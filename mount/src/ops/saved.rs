@@ -56,7 +56,7 @@ impl Filesystem {
     /// Returns whether the file system is quiesced for a take-over, with `calls` requests still
     /// pending.
     pub(crate) fn can_save(&self, calls: usize) -> bool {
-        self.locks.is_quiet(calls) && self.cache.lock().can_save()
+        self.locks.is_quiesced(calls) && self.cache.lock().can_save()
     }
 
     /// The file system must be quiesced: no task runs, no replay is under way, and the only pending

@@ -99,20 +99,20 @@ impl Guard {
 
     /// Returns a function that makes the guard access the mount. That request wakes an idle FUSE
     /// thread, so that it can be stopped for a take-over.
-    pub(crate) fn knocker(&self) -> io::Result<impl Fn() + Send + Sync + use<>> {
+    pub(crate) fn mount_waker(&self) -> io::Result<impl Fn() + Send + Sync + use<>> {
         let orders = File::from(self.orders.as_fd().try_clone_to_owned()?);
         // Ignore errors: if the guard is dead, any program's request wakes the FUSE thread too.
-        Ok(move || drop(send(&mut &orders, GuardRequest::Knock)))
+        Ok(move || drop(send(&mut &orders, GuardRequest::WakeMount)))
     }
 
     /// Sends the guard a heartbeat. The guard treats the mount as hung unless the next one arrives
     /// within `limit`. `None` disables the watchdog.
-    pub(crate) fn expect_pulse(&mut self, limit: Option<Duration>) {
+    pub(crate) fn expect_heartbeat(&mut self, limit: Option<Duration>) {
         let mut pipe = [PollFd::new(self.orders.as_fd(), PollFlags::POLLOUT)];
         // Write only if the pipe has room, since a stopped guard must not block the mount. Ignore
         // errors, since a dead guard is restarted.
         if service_manager::is_present() && poll(&mut pipe, PollTimeout::ZERO) == Ok(1) {
-            let _ = self.order(&GuardRequest::Pulse(limit));
+            let _ = self.order(&GuardRequest::Heartbeat(limit));
         }
     }
 
@@ -170,8 +170,8 @@ impl Guard {
 enum GuardRequest {
     Arm(MountIdentity),
     Access,
-    Knock,
-    Pulse(Option<Duration>),
+    WakeMount,
+    Heartbeat(Option<Duration>),
     Disarm,
 }
 
@@ -194,8 +194,8 @@ pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
     }
     let session =
         Arc::new(GuardSession { mountpoint: (&arguments[2]).into(), ..GuardSession::default() });
-    let obeying = session.clone();
-    let obeying = std::thread::spawn(move || obeying.obey());
+    let command_loop = session.clone();
+    let command_loop = std::thread::spawn(move || command_loop.serve_commands());
     match death {
         Ok(death) => {
             let mut death = [PollFd::new(death.as_fd(), PollFlags::POLLIN)];
@@ -206,7 +206,7 @@ pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
         }
         // Linux before 5.3 has no pidfd, so only EOF on the pipe shows that the mount process has
         // died.
-        Err(_) => drop(obeying.join()),
+        Err(_) => drop(command_loop.join()),
     }
     session.clean_up(guarded);
     ExitCode::SUCCESS
@@ -222,7 +222,7 @@ struct GuardSession {
 
 impl GuardSession {
     /// Executes commands until the pipe is closed, or ends the process.
-    fn obey(&self) -> io::Result<()> {
+    fn serve_commands(&self) -> io::Result<()> {
         send(&mut io::stdout(), Ok::<(), String>(()))?;
         loop {
             let result: Result<(), String> = match receive(&mut io::stdin())? {
@@ -232,11 +232,11 @@ impl GuardSession {
                 GuardRequest::Access => {
                     self.mountpoint.metadata().map(drop).map_err(|error| error.to_string())
                 }
-                GuardRequest::Knock => {
-                    self.knock();
+                GuardRequest::WakeMount => {
+                    self.wake_mount();
                     continue;
                 }
-                GuardRequest::Pulse(limit) => {
+                GuardRequest::Heartbeat(limit) => {
                     self.watchdog.reset(limit);
                     continue;
                 }
@@ -247,7 +247,7 @@ impl GuardSession {
     }
 
     /// Sends the mount a request that needs no server, and does not wait for the answer.
-    fn knock(&self) {
+    fn wake_mount(&self) {
         let Some(place) = self.armed.get().and_then(|identity| identity.locate()) else { return };
         let list_attributes = move || {
             // SAFETY: `place` is a C string, and with a size of 0 the call writes nothing.

@@ -25,13 +25,13 @@ const POSTPONED: &str =
 /// A heartbeat, with the mount's status line and problems. Each health check sends one, unless the
 /// FUSE thread is stuck.
 #[derive(Clone, Default)]
-pub(super) struct Pulse {
+pub(super) struct Heartbeat {
     pub line: String,
     problems: Vec<String>,
 }
 
-impl Pulse {
-    pub(super) fn of(served: &Served, client: &Client) -> Pulse {
+impl Heartbeat {
+    pub(super) fn of(served: &Served, client: &Client) -> Heartbeat {
         let condition = served.condition();
         let mut parts = vec![match client.server_address() {
             _ if condition.is_early => "waiting for the first connection".into(),
@@ -44,7 +44,7 @@ impl Pulse {
             (condition.waiting > 0).then(|| format!("waiting calls: {}", condition.waiting)),
         );
         parts.extend(condition.problems.iter().cloned());
-        Pulse { line: parts.join("; "), problems: condition.problems }
+        Heartbeat { line: parts.join("; "), problems: condition.problems }
     }
 }
 
@@ -55,38 +55,38 @@ pub(super) fn start(
     served: Served,
     client: Client,
     reporter: Option<Reporter>,
-) -> watch::Receiver<Pulse> {
-    let (sender, pulses) = watch::channel(Pulse::default());
+) -> watch::Receiver<Heartbeat> {
+    let (sender, heartbeats) = watch::channel(Heartbeat::default());
     let postponed = plan.is_sharing_postponed.then(|| POSTPONED.to_string());
     postponed.iter().for_each(|problem| tracing::warn!("{problem}"));
     let metrics = Arc::new(Metrics::new(plan, served.clone(), client.clone()));
     let mut port = plan.invocation.options.metrics.map(metrics::Port::new);
     if let Some(reporter) = reporter {
-        tokio::spawn(reporter.follow(pulses.clone()));
+        tokio::spawn(reporter.keep_updated(heartbeats.clone()));
     }
     let interval = service_manager::watchdog_timeout().map_or(INTERVAL, |it| INTERVAL.min(it / 4));
     tokio::spawn(async move {
-        let mut in_hand = None;
+        let mut current = None;
         let mut states = client.state_changes();
         loop {
             metrics.note_session();
             let closed = port.as_mut().and_then(|port| port.open(&metrics));
             served.set_problems_of_process(closed.into_iter().chain(postponed.clone()).collect());
-            let before = std::mem::replace(&mut in_hand, served.request_in_hand());
-            if in_hand.is_none() || in_hand != before {
-                sender.send_replace(Pulse::of(&served, &client));
+            let before = std::mem::replace(&mut current, served.current_request());
+            if current.is_none() || current != before {
+                sender.send_replace(Heartbeat::of(&served, &client));
             }
             let _ = timeout(interval, states.changed()).await;
         }
     });
-    pulses
+    heartbeats
 }
 
 /// Forwards a heartbeat to systemd. `shown` is the status line that was last sent.
-pub(super) fn show(pulse: &Pulse, shown: &mut String) {
-    if *shown != pulse.line {
-        service_manager::status(&pulse.line);
-        shown.clone_from(&pulse.line);
+pub(super) fn show(heartbeat: &Heartbeat, shown: &mut String) {
+    if *shown != heartbeat.line {
+        service_manager::status(&heartbeat.line);
+        shown.clone_from(&heartbeat.line);
     }
     // A successor that `systemctl reload` has started is not told whether the unit has
     // `WatchdogSec=`, so it always pings.

@@ -20,7 +20,7 @@ use super::embedded::EmbeddedReplica;
 use super::fence_files::FenceFiles;
 use super::guard::Guard;
 use super::health::report::Reporter;
-use super::health::{self, Pulse};
+use super::health::{self, Heartbeat};
 use super::kernel_mount::{self, KernelMountError, MountIdentity, UnmountError};
 use super::plan::MountPlan;
 use super::stop_signals::{STOP_STEP_LIMIT, StopSignals, within_limit};
@@ -185,18 +185,18 @@ impl<'a> RunningMount<'a> {
         signals: &mut StopSignals,
     ) -> ExitCode {
         let mut take_overs = self.kernel.take_overs.take();
-        let (mut pulses, mut shown) = self.announce_health();
+        let (mut heartbeats, mut shown) = self.announce_health();
         let mut unusable = self.connect_if_early();
         loop {
             tokio::select! {
-                request = self.next_applicant(&mut take_overs) => {
-                    let Ok(knock) = guard.knocker() else { continue };
-                    guard.expect_pulse(None);
-                    if predecessor::hand_over(request, self.kernel.mount.clone(), knock).await {
+                request = self.next_take_over(&mut take_overs) => {
+                    let Ok(wake_mount) = guard.mount_waker() else { continue };
+                    guard.expect_heartbeat(None);
+                    if predecessor::hand_over(request, self.kernel.mount.clone(), wake_mount).await {
                         return ExitCode::SUCCESS;
                     }
                 }
-                never = self.keep_guarded(guard, &mut pulses, &mut shown) => match never {},
+                never = self.keep_guarded(guard, &mut heartbeats, &mut shown) => match never {},
                 Some(error) = unusable.recv() => {
                     tracing::error!(error = %format_args!("{error:#}"), "cannot use the tree; exiting");
                     return self.leave(guard).await;
@@ -222,15 +222,15 @@ impl<'a> RunningMount<'a> {
             }
         }
         drop(take_overs);
-        guard.expect_pulse(None);
+        guard.expect_heartbeat(None);
         self.stop(signals).await
     }
 
     /// Tells systemd that the mount is ready. Returns the receiver of heartbeats, and the initial
     /// status line.
-    fn announce_health(&mut self) -> (watch::Receiver<Pulse>, String) {
+    fn announce_health(&mut self) -> (watch::Receiver<Heartbeat>, String) {
         let ServingMount { served, client, .. } = self.kernel.mount.clone();
-        let Pulse { line, .. } = Pulse::of(&served, &client);
+        let Heartbeat { line, .. } = Heartbeat::of(&served, &client);
         match self.plan.live_mount.is_none() || service_manager::is_reload() {
             true => service_manager::ready_with(&line),
             false => service_manager::ready(),
@@ -257,7 +257,7 @@ impl<'a> RunningMount<'a> {
         failure
     }
 
-    async fn next_applicant(
+    async fn next_take_over(
         &self,
         take_overs: &mut Option<TakeOverListener>,
     ) -> predecessor::TakeOverRequest {
@@ -279,7 +279,7 @@ impl<'a> RunningMount<'a> {
     async fn keep_guarded(
         &self,
         guard: &mut Guard,
-        pulses: &mut watch::Receiver<Pulse>,
+        heartbeats: &mut watch::Receiver<Heartbeat>,
         shown: &mut String,
     ) -> Infallible {
         let Ok(mut child_ended) = signal(SignalKind::child()) else {
@@ -291,11 +291,11 @@ impl<'a> RunningMount<'a> {
                 // A failed start of the guard may raise SIGCHLD too. To avoid a busy loop, retry
                 // only at the next heartbeat.
                 _ = child_ended.recv(), if !has_failed => {}
-                Ok(()) = pulses.changed() => {
+                Ok(()) = heartbeats.changed() => {
                     let timeout = self.kernel.mount.client.negotiated_timeout();
-                    guard.expect_pulse(Some(HANG_LIMIT.max(timeout)));
-                    let pulse = pulses.borrow().clone();
-                    health::show(&pulse, shown);
+                    guard.expect_heartbeat(Some(HANG_LIMIT.max(timeout)));
+                    let heartbeat = heartbeats.borrow().clone();
+                    health::show(&heartbeat, shown);
                 }
             }
             if !guard.has_ended() {

@@ -134,7 +134,7 @@ impl Assumptions<'_> {
             condition::UNMET if self.targets.contains(target) => return Err(target.missing()),
             condition::UNMET => {
                 self.deleted.push(target.clone());
-                self.tree.doubt();
+                self.tree.note_missed_events();
             }
             _ => return Err(target.failure(code)),
         }

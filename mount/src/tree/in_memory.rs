@@ -39,13 +39,13 @@ struct Server {
     session_state: SessionState,
     identities: Vec<Identity>,
     /// The queue of injected faults. Each fires at the next request with its opcode.
-    interludes: VecDeque<(OpCode, Interlude)>,
+    injections: VecDeque<(OpCode, Injection)>,
     /// All requests as opcode and path.
     log: Vec<String>,
     request_length_max: usize,
 }
 
-enum Interlude {
+enum Injection {
     /// Another client makes changes.
     Act(Box<dyn FnOnce(&TestTree) + Send>),
     /// The request is executed, but its reply is lost.
@@ -79,7 +79,7 @@ impl TestTree {
             session: OURS,
             session_state: SessionState::Connected,
             identities: Vec::new(),
-            interludes: VecDeque::new(),
+            injections: VecDeque::new(),
             log: Vec::new(),
             request_length_max: usize::MAX,
         };
@@ -128,22 +128,22 @@ impl TestTree {
 
     /// Runs a function before the mount's next request of this type.
     pub(crate) fn before(&self, op_code: OpCode, act: impl FnOnce(&TestTree) + Send + 'static) {
-        self.0.lock().interludes.push_back((op_code, Interlude::Act(Box::new(act))));
+        self.0.lock().injections.push_back((op_code, Injection::Act(Box::new(act))));
     }
 
     /// Loses the reply to the mount's next request of this type.
     pub(crate) fn lose_reply(&self, op_code: OpCode) {
-        self.0.lock().interludes.push_back((op_code, Interlude::LoseReply));
+        self.0.lock().injections.push_back((op_code, Injection::LoseReply));
     }
 
     /// Loses the mount's next request of this type.
     pub(crate) fn lose_request(&self, op_code: OpCode) {
-        self.0.lock().interludes.push_back((op_code, Interlude::LoseRequest));
+        self.0.lock().injections.push_back((op_code, Injection::LoseRequest));
     }
 
     /// Delays the reply to the mount's next request of this type.
     pub(crate) fn delay_reply(&self, op_code: OpCode) {
-        self.0.lock().interludes.push_back((op_code, Interlude::DelayReply));
+        self.0.lock().injections.push_back((op_code, Injection::DelayReply));
     }
 
     /// Rejects the mount's next request of this type.
@@ -159,7 +159,7 @@ impl TestTree {
 
     /// Fails the mount's next request of this type.
     pub(crate) fn fail(&self, op_code: OpCode, error: Error) {
-        self.0.lock().interludes.push_back((op_code, Interlude::Fail(error)));
+        self.0.lock().injections.push_back((op_code, Injection::Fail(error)));
     }
 
     /// Returns the requests since the last call.
@@ -340,27 +340,27 @@ impl Service for TestTree {
         };
         let op_code = change.op_code();
         let conditional = change.path().and_then(condition::parse).map(|(path, _)| path);
-        let interlude = if is_marker(change) && conditional.is_none() {
+        let injection = if is_marker(change) && conditional.is_none() {
             None
         } else {
             let mut state = self.0.lock();
             let path = conditional.or(change.path()).unwrap_or_default();
             state.log.push(format!("{} {path}", op_code.name()));
-            let due = state.interludes.front().is_some_and(|(next, _)| *next == op_code);
-            if due { state.interludes.pop_front().map(|(_, interlude)| interlude) } else { None }
+            let due = state.injections.front().is_some_and(|(next, _)| *next == op_code);
+            if due { state.injections.pop_front().map(|(_, injection)| injection) } else { None }
         };
-        let is_late = matches!(interlude, Some(Interlude::DelayReply));
-        let lost = match interlude {
-            Some(Interlude::LoseRequest) => {
+        let is_late = matches!(injection, Some(Injection::DelayReply));
+        let lost = match injection {
+            Some(Injection::LoseRequest) => {
                 return Box::pin(std::future::ready(Err(lost_reply(request))));
             }
-            Some(Interlude::Fail(error)) => return Box::pin(std::future::ready(Err(error))),
-            Some(Interlude::LoseReply) => true,
-            Some(Interlude::Act(act)) => {
+            Some(Injection::Fail(error)) => return Box::pin(std::future::ready(Err(error))),
+            Some(Injection::LoseReply) => true,
+            Some(Injection::Act(act)) => {
                 act(self);
                 false
             }
-            Some(Interlude::DelayReply) | None => false,
+            Some(Injection::DelayReply) | None => false,
         };
         let mut state = self.0.lock();
         let (session, identities) = (state.session, state.identities.clone());

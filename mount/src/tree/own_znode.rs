@@ -35,12 +35,12 @@ impl OwnZnode {
 impl Tree {
     /// Records that the watch event for a deletion may have been missed, as while disconnected.
     /// Held locks must then be verified again.
-    pub(crate) fn doubt(&self) {
-        self.shared.doubts.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn note_missed_events(&self) {
+        self.shared.event_gaps.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn doubts(&self) -> u64 {
-        self.shared.doubts.load(Ordering::Relaxed)
+    pub(crate) fn event_gaps(&self) -> u64 {
+        self.shared.event_gaps.load(Ordering::Relaxed)
     }
 
     /// Deletes a znode unless it was deleted or replaced.

@@ -48,7 +48,7 @@ pub(crate) struct Staleness {
     pub link: Link,
 }
 
-struct Knowledge {
+struct StaleState {
     known: LastKnown,
     link: Link,
     /// When the quorum was lost, by the monotonic clock and by the wall clock.
@@ -61,7 +61,7 @@ pub(crate) struct Stale {
     /// The session, to ask whether the servers reject its certificate. Set by [`Tree::with_stale`].
     service: Option<Weak<dyn Service>>,
     /// Lock order: the view first, then this mutex.
-    state: Mutex<Knowledge>,
+    state: Mutex<StaleState>,
     refresh_due: Notify,
     disconnected: Notify,
 }
@@ -74,7 +74,7 @@ impl Stale {
         clock: Arc<dyn Timer>,
     ) -> Stale {
         let (known, lost) = (LastKnown::new(bytes_max, identities), (clock.now(), clock.wall()));
-        let state = Mutex::new(Knowledge { known, link: Link::Quorum, lost });
+        let state = Mutex::new(StaleState { known, link: Link::Quorum, lost });
         Stale {
             limit,
             clock,
@@ -129,7 +129,7 @@ impl Stale {
         sent
     }
 
-    fn change(&self, change: impl FnOnce(&mut Knowledge)) {
+    fn change(&self, change: impl FnOnce(&mut StaleState)) {
         let mut state = self.state.lock();
         change(&mut state);
         if state.known.due() > 0 {
@@ -139,7 +139,7 @@ impl Stale {
 
     /// Returns `None` while the servers have a quorum.
     pub(crate) fn staleness(&self) -> Option<Staleness> {
-        let Knowledge { link, lost: (lost, since), .. } = *self.state.lock();
+        let StaleState { link, lost: (lost, since), .. } = *self.state.lock();
         (link != Link::Quorum).then(|| Staleness {
             since,
             until: since + self.limit,
@@ -189,7 +189,7 @@ impl Stale {
     }
 
     pub(super) fn submit(self: &Arc<Self>, tree: &Tree, request: &Request<'_>) -> PendingReply {
-        let Knowledge { link, lost: (lost, _), .. } = *self.state.lock();
+        let StaleState { link, lost: (lost, _), .. } = *self.state.lock();
         let read = Read::of(request).filter(|_| tree.accepts_stale);
         let (operation, path) = (request.op_code(), request.path().unwrap_or_default());
         if link == Link::ReadOnly && (read.is_none() || self.is_over(lost)) {
@@ -220,7 +220,9 @@ impl Stale {
             }
             let is_old = link == Link::ReadOnly || this.state.lock().link == Link::ReadOnly;
             match reply {
-                Ok(reply) if is_old && direct.is_of_holder(&path, &reply.response).await? => {
+                Ok(reply)
+                    if is_old && direct.is_lock_or_ephemeral(&path, &reply.response).await? =>
+                {
                     Err(this.refusal(operation, &path))
                 }
                 reply => reply,
@@ -318,7 +320,7 @@ impl Tree {
 
     /// Returns whether a znode is ephemeral or a lock directory. A stale read must not suggest that
     /// its holder is alive.
-    async fn is_of_holder(&self, path: &str, response: &Response) -> Result<bool, Error> {
+    async fn is_lock_or_ephemeral(&self, path: &str, response: &Response) -> Result<bool, Error> {
         let Some(stat) = last_known::stat_of(response) else { return Ok(false) };
         Ok(stat.ephemeral_owner.0 != 0 || is_lock_directory(self, path, stat, None).await?)
     }

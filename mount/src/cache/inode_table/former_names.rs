@@ -102,7 +102,7 @@ impl InodeTable {
     pub(super) fn drop_replaced(&mut self, path: &str) {
         let replaced = self.at_path(path).filter(|it| it.shape.is_leaf());
         for number in replaced.map(|inode| inode.number).collect::<Vec<_>>() {
-            self.vanish(number, false);
+            self.remove_dentry(number, false);
         }
     }
 
@@ -122,10 +122,10 @@ impl InodeTable {
     }
 
     /// Detaches the dentry after a remote rename. Only the replay helper can still resolve it.
-    pub(in crate::cache) fn depart(&mut self, number: u64) {
+    pub(in crate::cache) fn detach_renamed(&mut self, number: u64) {
         let Some(inode) = self.get(number).filter(|inode| self.is_named(inode)) else { return };
         let name = (inode.parent, inode.name.clone());
-        self.vanish(number, true);
+        self.remove_dentry(number, true);
         self.former.entry(name).or_insert(number);
     }
 
@@ -145,7 +145,7 @@ impl InodeTable {
     }
 
     fn set_name(&mut self, number: u64, dentry: Dentry) -> Arc<str> {
-        self.vanish(number, true);
+        self.remove_dentry(number, true);
         self.retired.remove(&number);
         let name: Arc<str> = dentry.name.into();
         if let Some(inode) = self.inodes.get_mut(&number) {
@@ -157,7 +157,12 @@ impl InodeTable {
 
     /// Returns the inode that a remote rename has moved to the znode `found`, if it has no dentry
     /// yet.
-    pub(in crate::cache) fn departed(&self, path: &str, shape: Shape, found: &Stat) -> Option<u64> {
+    pub(in crate::cache) fn detached_by_rename(
+        &self,
+        path: &str,
+        shape: Shape,
+        found: &Stat,
+    ) -> Option<u64> {
         let fits = |it: &&Inode| it.was_renamed() && it.shape == shape && it.is(found);
         self.at_path(path)
             .filter(fits)

@@ -71,7 +71,7 @@ impl InodeTable {
     ) -> u64 {
         match self.number_of(dentry, shape, znode) {
             held if self.inodes.contains_key(&held) => held,
-            free => self.departed(path, shape, &znode.stat).unwrap_or(free),
+            free => self.detached_by_rename(path, shape, &znode.stat).unwrap_or(free),
         }
     }
 

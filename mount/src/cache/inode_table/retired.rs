@@ -15,7 +15,7 @@ use super::{Inode, InodeTable, Lifecycle, Replacement};
 
 /// The open files of an inode, including closed ones until their last commit.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Openings {
+pub(super) struct OpenCounts {
     all: u32,
     write_only: u32,
     /// The number of `OPEN` requests in progress.
@@ -39,7 +39,7 @@ impl Inode {
     /// the old file is open. An unconfirmed rename that keeps the znode spares an inode with a
     /// write-only file handle.
     pub(crate) fn is_retired_by(&self, replacement: Replacement) -> bool {
-        let Openings { all, write_only, newest, .. } = self.openings;
+        let OpenCounts { all, write_only, newest, .. } = self.open_counts;
         !replacement.keeps_znode
             || all > 0 && newest < replacement.zxid && (replacement.is_proven || write_only == 0)
     }
@@ -48,21 +48,21 @@ impl Inode {
 impl InodeTable {
     /// Counts a new file handle, which has seen the znode as of the zxid `found`.
     pub(in crate::cache) fn count_open(&mut self, number: u64, found: Zxid, is_write_only: bool) {
-        let Some(Inode { openings, .. }) = self.inodes.get_mut(&number) else { return };
-        openings.all += 1;
-        openings.write_only += u32::from(is_write_only);
-        openings.newest = openings.newest.max(found);
+        let Some(Inode { open_counts, .. }) = self.inodes.get_mut(&number) else { return };
+        open_counts.all += 1;
+        open_counts.write_only += u32::from(is_write_only);
+        open_counts.newest = open_counts.newest.max(found);
     }
 
     pub(in crate::cache) fn count_close(&mut self, number: u64, is_write_only: bool) {
-        let Some(Inode { openings, .. }) = self.inodes.get_mut(&number) else { return };
-        openings.all = openings.all.saturating_sub(1);
-        openings.write_only = openings.write_only.saturating_sub(is_write_only.into());
+        let Some(Inode { open_counts, .. }) = self.inodes.get_mut(&number) else { return };
+        open_counts.all = open_counts.all.saturating_sub(1);
+        open_counts.write_only = open_counts.write_only.saturating_sub(is_write_only.into());
     }
 
     pub(in crate::cache) fn count_pending_open(&mut self, number: u64, change: i32) {
-        let Some(Inode { openings, .. }) = self.inodes.get_mut(&number) else { return };
-        openings.pending = openings.pending.saturating_add_signed(change);
+        let Some(Inode { open_counts, .. }) = self.inodes.get_mut(&number) else { return };
+        open_counts.pending = open_counts.pending.saturating_add_signed(change);
     }
 
     /// Lets a retired inode show its znode again if no program needs the old file, and returns
@@ -70,7 +70,7 @@ impl InodeTable {
     /// value forever just because a program was reading during the rename.
     pub(in crate::cache) fn revive(&mut self, number: u64) -> bool {
         let Some(inode) = self.inodes.get_mut(&number) else { return false };
-        inode.openings.all + inode.openings.pending == 0
+        inode.open_counts.all + inode.open_counts.pending == 0
             && self.retired.contains(&number)
             && inode.lifecycle.revive()
     }

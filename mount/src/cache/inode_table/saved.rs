@@ -99,7 +99,7 @@ impl Convert for Inode {
             changed_after: saved.changed_after,
             may_go_back: saved.may_go_back,
             lookups: saved.lookups,
-            openings: Default::default(),
+            open_counts: Default::default(),
             unreplayed_renames: 0,
             shown_at: None,
         }

@@ -47,16 +47,16 @@ fn a_forgotten_directory_stays_while_it_leads_to_an_inode() {
 #[test]
 fn a_late_reply_leaves_the_dentry_to_the_later_znode_unless_a_restore_explains_it() {
     let mut table = InodeTable::new();
-    let successor = add(&mut table, ROOT, "/a", znode(6));
+    let newer = add(&mut table, ROOT, "/a", znode(6));
     let late = add(&mut table, ROOT, "/a", znode(5));
     assert!(table.get(late).unwrap().lifecycle.is_gone());
     table.forget(late, 1);
-    assert_eq!(table.at_path("/a").map(|inode| inode.number).collect::<Vec<_>>(), [successor]);
-    assert_eq!(table.find(ROOT, "a").unwrap().number, successor);
+    assert_eq!(table.at_path("/a").map(|inode| inode.number).collect::<Vec<_>>(), [newer]);
+    assert_eq!(table.find(ROOT, "a").unwrap().number, newer);
     table.expect_restore();
     let restored = add(&mut table, ROOT, "/a", znode(5));
     assert_eq!(table.find(ROOT, "a").unwrap().number, restored);
-    assert!(table.get(successor).unwrap().lifecycle.is_gone());
+    assert!(table.get(newer).unwrap().lifecycle.is_gone());
 }
 
 #[test]

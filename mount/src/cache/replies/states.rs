@@ -40,7 +40,7 @@ impl ReplyCache {
         let is_readable = self.identities.rights(&znode.acl).owner.intersects(Permissions::READ);
         if !is_readable || znode.is_ambiguous() {
             self.metadata.forget(path);
-        } else if self.is_mirrored(path) && self.may_keep(asked, path) {
+        } else if self.may_cache_metadata(path) && self.may_keep(asked, path) {
             self.metadata.keep(path, znode, follows, self.now);
         }
     }
@@ -65,7 +65,7 @@ impl ReplyCache {
         names: &[String],
         cversion: i32,
     ) {
-        if self.is_mirrored(path) && self.journal.has_survived(asked, path) {
+        if self.may_cache_metadata(path) && self.journal.has_survived(asked, path) {
             self.metadata.keep_names(path, names, cversion);
         }
     }
@@ -77,7 +77,7 @@ impl ReplyCache {
 
     /// Returns whether a znode's metadata may be cached. Below `/zookeeper`, markers and quota
     /// statistics change without watch events.
-    fn is_mirrored(&self, znode: &str) -> bool {
+    fn may_cache_metadata(&self, znode: &str) -> bool {
         self.is_caching && !(self.is_whole_tree && path::is_within(znode, "/zookeeper"))
     }
 }

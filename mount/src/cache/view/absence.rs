@@ -64,7 +64,7 @@ impl KernelView {
     pub(crate) fn found_existing(&mut self, znode: &str) {
         self.replies.absent.pop(znode);
         if self.is_absent(znode, Proof::Events) {
-            self.announcer.announced.told(znode, Child::default());
+            self.announcer.announced.mark_announced(znode, Child::default());
         }
     }
 }

@@ -34,16 +34,16 @@ pub(super) struct AttributeEvents {
     /// The last transactions that have created or deleted a znode that the mount may not read.
     hidden: BTreeSet<Zxid>,
     /// By directory and name, the znodes that programs know although the mount may not read them.
-    concealed: BTreeMap<Box<str>, BTreeMap<Box<str>, Concealed>>,
+    unreadable: BTreeMap<Box<str>, BTreeMap<Box<str>, Unreadable>>,
     /// The directories to list again, because an announced but unreadable entry may have been
     /// deleted.
-    pub(super) doubtful: BTreeSet<Box<str>>,
+    pub(super) to_relist: BTreeSet<Box<str>>,
     /// The directories that an ACL makes or has made unreadable for the mount.
     gaps: BTreeMap<Box<str>, closed::Gap>,
 }
 
 #[derive(Clone, Copy)]
-struct Concealed {
+struct Unreadable {
     /// The znode's changes after this zxid have caused no watch events.
     since: Zxid,
     /// Whether the mount could once read the znode. Only then is its directory listed again
@@ -52,14 +52,14 @@ struct Concealed {
 }
 
 impl AttributeEvents {
-    fn conceal(&mut self, znode: &str, concealed: Concealed) {
+    fn mark_unreadable(&mut self, znode: &str, unreadable: Unreadable) {
         let Some(directory) = path::parent(znode) else { return };
-        let names = self.concealed.entry(directory.into()).or_default();
-        names.entry(path::name(znode).into()).or_insert(concealed);
+        let names = self.unreadable.entry(directory.into()).or_default();
+        names.entry(path::name(znode).into()).or_insert(unreadable);
     }
 
-    fn take_concealed(&mut self, znode: &str) -> Option<Concealed> {
-        self.concealed.get_mut(path::parent(znode)?)?.remove(path::name(znode))
+    fn take_unreadable(&mut self, znode: &str) -> Option<Unreadable> {
+        self.unreadable.get_mut(path::parent(znode)?)?.remove(path::name(znode))
     }
 
     /// Returns the changes that were missed while a znode, now readable, was unreadable for the
@@ -72,18 +72,18 @@ impl AttributeEvents {
     ) -> &'static [ZnodeChangeKind] {
         use ZnodeChangeKind::{Changed, Created, Deleted};
         let is_new = self.hidden.remove(&now.czxid);
-        match self.take_concealed(znode) {
+        match self.take_unreadable(znode) {
             _ if self.has_missed_creation(announcer, znode, now) => &[Created],
-            Some(Concealed { since, .. }) if now.czxid > since => &[Deleted, Created],
+            Some(Unreadable { since, .. }) if now.czxid > since => &[Deleted, Created],
             _ if is_new => &[Created],
-            Some(Concealed { since, .. }) if now.mzxid > since => &[Changed],
+            Some(Unreadable { since, .. }) if now.mzxid > since => &[Changed],
             _ => &[],
         }
     }
 
     /// Forgets the unreadable znodes of a directory that the kernel has evicted.
     pub(super) fn release(&mut self, directory: &str) {
-        self.concealed.remove(directory);
+        self.unreadable.remove(directory);
         self.gaps.remove(directory);
     }
 
@@ -91,7 +91,7 @@ impl AttributeEvents {
     pub(super) fn update_metadata(&mut self, change: &ZnodeChange, replies: &mut ReplyCache) {
         let state = self.described.take();
         if change.is_of_names() {
-            self.take_concealed(&change.path);
+            self.take_unreadable(&change.path);
         }
         replies.metadata.reported(change, state, replies.now);
     }
@@ -178,7 +178,8 @@ impl KernelView {
             return;
         }
         if described.is_none() && self.announced().child(znode).is_some() {
-            self.attributes.conceal(znode, Concealed { since: *after, was_readable: true });
+            self.attributes
+                .mark_unreadable(znode, Unreadable { since: *after, was_readable: true });
         }
         if is_own {
             return;
@@ -208,7 +209,8 @@ impl KernelView {
     /// Records that a survey has found a znode that the mount may not read.
     pub(crate) fn found_unreadable(&mut self, znode: &str, as_of: Zxid) {
         if self.announced().child(znode).is_some() {
-            self.attributes.conceal(znode, Concealed { since: as_of, was_readable: false });
+            self.attributes
+                .mark_unreadable(znode, Unreadable { since: as_of, was_readable: false });
         }
     }
 
@@ -220,11 +222,11 @@ impl KernelView {
         names: &[String],
         changed: Zxid,
     ) {
-        let Some(concealed) = self.attributes.concealed.get_mut(directory) else { return };
+        let Some(unreadable) = self.attributes.unreadable.get_mut(directory) else { return };
         let names: HashSet<_> = names.iter().map(String::as_str).collect();
         let is_gone = |name: &str, since| since < changed && !names.contains(name);
-        let gone: Vec<_> = concealed.extract_if(.., |name, it| is_gone(name, it.since)).collect();
-        for (name, Concealed { since, .. }) in gone {
+        let gone: Vec<_> = unreadable.extract_if(.., |name, it| is_gone(name, it.since)).collect();
+        for (name, Unreadable { since, .. }) in gone {
             let (path, kind) = (path::join(directory, &name), ZnodeChangeKind::Deleted);
             if self.announced().child(&path).is_none() {
                 continue;
@@ -240,9 +242,9 @@ impl KernelView {
 
     /// Processes the event for the creation or deletion of a child that the mount may not read.
     pub(crate) fn hidden_child_changed(&mut self, directory: &str, zxid: Option<Zxid>) {
-        let concealed = self.attributes.concealed.get(directory);
-        if concealed.is_some_and(|names| names.values().any(|it| it.was_readable)) {
-            self.attributes.doubtful.insert(directory.into());
+        let unreadable = self.attributes.unreadable.get(directory);
+        if unreadable.is_some_and(|names| names.values().any(|it| it.was_readable)) {
+            self.attributes.to_relist.insert(directory.into());
             self.effects.wake();
         }
         // The unreadable child may be the target of a rename.

@@ -116,7 +116,7 @@ impl KernelView {
     /// another name. With `is_closed`, also queues `IN_CLOSE_WRITE`.
     pub(crate) fn announce_own_change(&mut self, znode: &str, zxid: Zxid, is_closed: bool) {
         if self.is_announcing {
-            self.announcer.set_unnoticed(znode, zxid, !is_closed);
+            self.announcer.reannounce_write(znode, zxid, !is_closed);
             self.effects.wake();
         }
     }
@@ -158,7 +158,7 @@ impl Caches<'_> {
                 names.push((directory.number, shown));
             }
         }
-        find_disproved_files(self.inodes, change, &mut names);
+        find_files_with_children(self.inodes, change, &mut names);
         self.effects.expire(names);
     }
 
@@ -169,7 +169,7 @@ impl Caches<'_> {
             return;
         }
         let mut names = Vec::new();
-        find_disproved_files(self.inodes, change, &mut names);
+        find_files_with_children(self.inodes, change, &mut names);
         let of_directories = |inode: &Inode| (inode.number, naming::DATA.to_string());
         let of_itself = |inode: &Inode| (inode.parent, inode.name.to_string());
         let found: Vec<_> = match change.kind {
@@ -266,7 +266,11 @@ fn keeps_name_in_outage(inode: &Inode) -> bool {
 }
 
 /// Finds files that have become directories because of a child.
-fn find_disproved_files(inodes: &InodeTable, change: &ZnodeChange, names: &mut Vec<(u64, String)>) {
+fn find_files_with_children(
+    inodes: &InodeTable,
+    change: &ZnodeChange,
+    names: &mut Vec<(u64, String)>,
+) {
     let parent = path::parent(&change.path).filter(|_| change.kind == ZnodeChangeKind::Created);
     let files = parent.into_iter().flat_map(|parent| inodes.at_path(parent));
     let files = files.filter(|inode| inode.shape.is_leaf());

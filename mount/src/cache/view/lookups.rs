@@ -35,7 +35,7 @@ impl KernelView {
         znode: Znode,
     ) -> Inode {
         let inode = self.inodes.add_lookup(dentry, shape, path, znode);
-        if self.is_announcing && tell_seen(&mut self.announcer.announced, inode) {
+        if self.is_announcing && record_seen(&mut self.announcer.announced, inode) {
             self.effects.wake();
         }
         let inode = inode.clone();
@@ -94,7 +94,7 @@ impl KernelView {
         let moved =
             self.inodes.within(path).into_iter().filter_map(|number| self.inodes.get(number));
         for inode in moved {
-            if tell_seen(&mut self.announcer.announced, inode) {
+            if record_seen(&mut self.announcer.announced, inode) {
                 self.effects.wake();
             }
         }
@@ -103,7 +103,7 @@ impl KernelView {
 
 /// Adds an inode that programs see to the announced state. Returns whether it is a directory that
 /// needs a survey.
-fn tell_seen(announced: &mut Announced, inode: &Inode) -> bool {
+fn record_seen(announced: &mut Announced, inode: &Inode) -> bool {
     if inode.shape == Shape::Data || !inode.is_live() {
         return false;
     }

@@ -144,7 +144,7 @@ impl KernelView {
             if inode.path == rename.from && has_suffix(&inode.name) {
                 self.relay_to(inode.number, Relayed::Move);
             } else if inode.path == rename.from && inode.shape.is_name() {
-                self.depart(inode, rename);
+                self.detach_renamed(inode, rename);
             }
             if inode.shape.is_leaf() && !self.renames.proofs.verdicts.contains_key(&rename.zxid) {
                 let unconfirmed =
@@ -167,7 +167,7 @@ impl KernelView {
         }
     }
 
-    fn depart(&mut self, inode: &Inode, rename: &Rename) {
+    fn detach_renamed(&mut self, inode: &Inode, rename: &Rename) {
         self.renames.record_of(rename).source.get_or_insert(inode.number);
         if inode.is_accessed
             && self.inodes.is_named(inode)
@@ -178,7 +178,7 @@ impl KernelView {
         if inode.is_accessed {
             self.renames.old_dentries.expect_late_requests(inode.number, self.replies.now);
         }
-        self.inodes.depart(inode.number);
+        self.inodes.detach_renamed(inode.number);
         if inode.shape.is_leaf() {
             self.inodes.count_unreplayed_rename(inode.number, 1);
         }

@@ -115,7 +115,7 @@ impl Replacements<'_> {
 
     /// Supposes that a rename has brought the newer value `found`. Returns that replacement if it
     /// would retire an inode.
-    pub(crate) fn suspect(&self, znode: &str, found: &Stat) -> Option<Replacement> {
+    pub(crate) fn possible_replacement(&self, znode: &str, found: &Stat) -> Option<Replacement> {
         let replacement = Replacement { zxid: found.mzxid, keeps_znode: true, is_proven: false };
         let is_retired = |inode: &Inode| {
             inode.is(found) && inode.existed_at() < found.mzxid && inode.is_retired_by(replacement)

@@ -18,7 +18,7 @@ pub(crate) enum ReplayProgress<'a> {
     /// The helper has unlinked the dentry of an inode, whose znode may still exist.
     Removed {
         inode: u64,
-        lives_on: bool,
+        znode_remains: bool,
     },
     /// The helper has renamed a path whose inodes have not moved with the rename, so they count as
     /// deleted.
@@ -50,7 +50,9 @@ impl KernelView {
             ReplayProgress::ReplayedPast(path, change, shape) => {
                 announcer.past_replayed(path, change, shape)
             }
-            ReplayProgress::Removed { inode, lives_on } => inodes.vanish(inode, lives_on),
+            ReplayProgress::Removed { inode, znode_remains } => {
+                inodes.remove_dentry(inode, znode_remains)
+            }
             ReplayProgress::LeftBehind(path, zxid) => inodes.displace_within(path, zxid),
             ReplayProgress::Gone(path, before) => inodes.displace_unreachable(path, before),
             ReplayProgress::ChangeDone(path, number) => announcer.finish(path, number),

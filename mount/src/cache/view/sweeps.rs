@@ -30,7 +30,7 @@ pub(super) struct Sweeps {
     in_use: usize,
     is_due: bool,
     /// Whether a sweep was made early since the last regular one.
-    was_hurried: bool,
+    was_requested_early: bool,
     cannot_prune: bool,
     /// The kernel's negative dentries, by parent inode and name, with their times. The kernel never
     /// uses them again, but they keep it from evicting their directory.
@@ -109,7 +109,7 @@ impl Sweeper<'_> {
     }
 
     /// Records that the kernel has a negative dentry.
-    pub(crate) fn kernel_found_absent(&mut self, directory: u64, name: &str) {
+    pub(crate) fn add_negative_dentry(&mut self, directory: u64, name: &str) {
         if directory != ROOT && !self.sweeps.cannot_prune {
             self.sweeps.absent.insert((directory, name.into()), self.replies.now);
             self.check();
@@ -118,7 +118,7 @@ impl Sweeper<'_> {
 
     /// Records that a dentry is no longer negative. `name` is the one that the kernel used, with
     /// any suffix.
-    pub(crate) fn kernel_found_present(&mut self, directory: u64, name: &str) {
+    pub(crate) fn remove_negative_dentry(&mut self, directory: u64, name: &str) {
         self.sweeps.absent.remove(&(directory, name.into()));
     }
 
@@ -141,13 +141,13 @@ impl Sweeper<'_> {
 
     /// Requests the regular sweep.
     pub(crate) fn schedule(&mut self) {
-        self.sweeps.was_hurried = false;
+        self.sweeps.was_requested_early = false;
         self.request();
     }
 
     /// Requests an early sweep, at most once between two regular ones.
-    pub(crate) fn hurry(&mut self) {
-        if !std::mem::replace(&mut self.sweeps.was_hurried, true) {
+    pub(crate) fn request_early(&mut self) {
+        if !std::mem::replace(&mut self.sweeps.was_requested_early, true) {
             self.request();
         }
     }
@@ -159,7 +159,7 @@ impl Sweeper<'_> {
             || self.load().saturating_add(names) <= self.limit()
             || self.announcer.announced.has_survived(directory);
         if !may {
-            self.hurry();
+            self.request_early();
         }
         may
     }

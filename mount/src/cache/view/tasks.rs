@@ -32,7 +32,7 @@ pub(crate) enum Task {
     /// Look up this directory and those above it.
     Reveal(String),
     /// Find out whether the znodes that ACLs have hidden in this directory still exist.
-    FindConcealed(Box<str>),
+    CheckUnreadable(Box<str>),
 }
 
 /// The kinds of tasks that can be started.
@@ -63,8 +63,8 @@ impl KernelView {
         if let Some(directory) = self.unreachable.pop_first() {
             return Some(Task::Reveal(directory));
         }
-        if let Some(directory) = self.attributes.doubtful.pop_first() {
-            return Some(Task::FindConcealed(directory));
+        if let Some(directory) = self.attributes.to_relist.pop_first() {
+            return Some(Task::CheckUnreadable(directory));
         }
         if self.status == StatusWatch::Due {
             self.status = StatusWatch::Current;

@@ -70,7 +70,7 @@ impl Committer {
                 Ok(None) => {}
                 Err(failure) => {
                     if failure.may_be_applied() {
-                        file.state().stream.doubt = doubt(&changes, &base);
+                        file.state().stream.in_doubt = in_doubt_append(&changes, &base);
                     } else if let Some(marked) = marked {
                         // Restore the ACL, or the next value that any client writes would pass for
                         // interim.
@@ -119,14 +119,14 @@ impl Committer {
         // valid.
         metadata.times.take_if(|times| times.are_copied(&stat));
         let acl = metadata.stored_in(acl);
-        let doubts = self.tree.doubts();
+        let event_gaps = self.tree.event_gaps();
         let stored = self.tree.update_acl(target, &acl, Some(stat.aversion)).await?;
         if let Some(stat) = stored {
             self.acl_stored(file.inode, acl, stat);
         }
         // After a lost reply, an equal interim mark in the ACL may be another writer's, and proves
         // nothing.
-        Ok(stored.filter(|_| self.tree.doubts() == doubts))
+        Ok(stored.filter(|_| self.tree.event_gaps() == event_gaps))
     }
 
     /// Returns whether other mounts would mistake a final value for an interim one. An outage
@@ -138,15 +138,15 @@ impl Committer {
     }
 
     /// Finds out whether an append whose outcome is unknown must be sent again.
-    pub(super) async fn resolve_doubt(&self, file: &FileHandle) -> Result<()> {
-        let doubt = file.state().stream.doubt.clone();
-        let Some(InDoubtAppend { sent, version, start }) = doubt else { return Ok(()) };
+    pub(super) async fn resolve_in_doubt_append(&self, file: &FileHandle) -> Result<()> {
+        let in_doubt = file.state().stream.in_doubt.clone();
+        let Some(InDoubtAppend { sent, version, start }) = in_doubt else { return Ok(()) };
         let path = self.cache.inode(file.inode)?.path;
         // After a reconnection, the server may not have applied the append yet.
         self.tree.sync(&path).await?;
         let found = self.tree.find_update(&path, &Some(sent), version, Some(start)).await;
         let found = found.unless(NoNode).unless(NoAuth)?;
-        file.state().resolve_doubt(found.flatten().flatten().is_some());
+        file.state().resolve_in_doubt_append(found.flatten().flatten().is_some());
         Ok(())
     }
 
@@ -163,7 +163,7 @@ impl Committer {
 
 /// Describes a commit with an unknown outcome, if it is an append. Other changes are idempotent,
 /// and can simply be retried.
-fn doubt(changes: &Changes, base: &Value) -> Option<InDoubtAppend> {
+fn in_doubt_append(changes: &Changes, base: &Value) -> Option<InDoubtAppend> {
     changes.is_append().then(|| InDoubtAppend {
         sent: changes.apply(&base.data).into(),
         version: base.version,

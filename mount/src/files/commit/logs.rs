@@ -27,7 +27,7 @@ pub(super) struct Rewrites(HashMap<Arc<str>, LeakyBucket>);
 
 struct LeakyBucket {
     /// When the bucket will be empty, draining at `RATE_MAX`.
-    paid_at: Duration,
+    empty_at: Duration,
     is_excessive: bool,
 }
 
@@ -35,20 +35,23 @@ impl Rewrites {
     /// Records an append to a value of this length. Returns true when the file begins to exceed the
     /// tolerated rate.
     fn count(&mut self, path: &Arc<str>, length: usize, now: Duration) -> bool {
-        self.0.retain(|_, bucket| bucket.paid_at > now);
-        let bucket =
-            self.0.entry(path.clone()).or_insert(LeakyBucket { paid_at: now, is_excessive: false });
+        self.0.retain(|_, bucket| bucket.empty_at > now);
+        let bucket = self
+            .0
+            .entry(path.clone())
+            .or_insert(LeakyBucket { empty_at: now, is_excessive: false });
         // The cost is capped, so that a single append to a large file causes no warning.
         let cost = Duration::from_micros(length as u64 * 1_000_000 / RATE_MAX).min(BURST / 2);
-        let begins = bucket.paid_at + cost > now + BURST && !bucket.is_excessive;
-        bucket.paid_at = (bucket.paid_at + cost).min(now + BURST);
+        let begins = bucket.empty_at + cost > now + BURST && !bucket.is_excessive;
+        bucket.empty_at = (bucket.empty_at + cost).min(now + BURST);
         bucket.is_excessive |= begins;
         begins
     }
 
     pub(super) fn excessive(&self, now: Duration) -> Vec<&str> {
-        let debts = self.0.iter().filter(|(_, bucket)| bucket.is_excessive && bucket.paid_at > now);
-        let mut paths: Vec<_> = debts.map(|(path, _)| &**path).collect();
+        let buckets =
+            self.0.iter().filter(|(_, bucket)| bucket.is_excessive && bucket.empty_at > now);
+        let mut paths: Vec<_> = buckets.map(|(path, _)| &**path).collect();
         paths.sort_unstable();
         paths
     }

@@ -35,7 +35,7 @@ pub(crate) struct Stream {
     pub is_interim: bool,
     /// Whether the servers or a fence have refused the last interim commit.
     pub has_failed: bool,
-    pub doubt: Option<InDoubtAppend>,
+    pub in_doubt: Option<InDoubtAppend>,
     /// Whether the servers have refused the `setACL` that marks a value as interim.
     pub is_unmarked: bool,
     /// Whether the warning was logged that buffered data waits for the file's close.
@@ -176,9 +176,9 @@ impl OpenFile {
     }
 
     /// Records whether an append with a lost reply was applied. If so, its bytes leave the buffer.
-    pub(crate) fn resolve_doubt(&mut self, was_applied: bool) {
+    pub(crate) fn resolve_in_doubt_append(&mut self, was_applied: bool) {
         if let Some(InDoubtAppend { sent, start, .. }) =
-            self.stream.doubt.take().filter(|_| was_applied)
+            self.stream.in_doubt.take().filter(|_| was_applied)
         {
             self.changes.skip_appended(sent.len() - start);
         }
@@ -194,8 +194,9 @@ fn is_block(bytes: &[u8]) -> bool {
 
 convert! {
     struct Stream = v2::Stream {
-        is_log, since, line_since, is_block, is_interim, has_failed, doubt, is_unmarked, is_logged
+        is_log, since, line_since, is_block, is_interim, has_failed, is_unmarked, is_logged
     }
+    renamed { in_doubt: doubt }
 }
 convert!(struct InDoubtAppend = v2::Doubt { sent, version, start });
 

@@ -20,7 +20,7 @@ use crate::tree::Tree;
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-fn lingers(inodes: &InodeTable, number: u64) -> bool {
+fn needs_pruning(inodes: &InodeTable, number: u64) -> bool {
     inodes.get(number).is_some_and(|inode| !inode.is_live() && !inode.shape.is_directory())
         && !inodes.is_retired(number)
 }
@@ -43,7 +43,7 @@ pub(super) async fn prune(kernel: &dyn Kernel, cache: &Cache, tree: &Tree) {
             }
         }
         files.append(&mut cache.take_removed_files());
-        files.retain(|number| lingers(&cache.inodes(), *number));
+        files.retain(|number| needs_pruning(&cache.inodes(), *number));
         if !files.is_empty() && !kernel.prune(files.iter().copied().collect()).await {
             files.clear();
         }

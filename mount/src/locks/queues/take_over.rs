@@ -89,7 +89,7 @@ impl Queues {
 
     /// Returns how many blocking lock requests a successor can continue: those that have a
     /// contender znode, or all during an outage.
-    pub(crate) fn resting_waiters(&self, is_outage: bool) -> usize {
+    pub(crate) fn resumable_waiters(&self, is_outage: bool) -> usize {
         let waiting = self.shared.take_over.waiting.lock();
         waiting.values().filter(|(_, place)| is_outage || place.is_some()).count()
     }
@@ -114,7 +114,7 @@ impl Queues {
         for (key, own) in held {
             kept.insert(own.contender.clone());
             let queue = self.queue_at(path::parent(&own.contender).unwrap_or("/").into(), "0:");
-            self.start_to_guard(queue, key, own);
+            self.watch_contender(queue, key, own);
         }
         if lists_ephemerals {
             let leftovers = Leftovers { session: saved.session, kept, removed: OnceCell::new() };

@@ -19,20 +19,20 @@ const LINE_LENGTH_MAX: usize = 64;
 
 /// How surely a number in a file is the PID of the lock's holder, judging by the file's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum PidFileKind {
     /// The lock itself, or its file `pid`: the number names the holder.
     Main,
     /// A file such as `backup.pid` or `owner`. It may also name a worker of the holder.
     Other,
 }
 
-impl Place {
-    fn in_directory(name: &str) -> Option<Place> {
+impl PidFileKind {
+    fn in_directory(name: &str) -> Option<PidFileKind> {
         const WORDS: [&str; 7] =
             ["pid", "pidfile", "lockpid", "lock", "owner", "holder", "process"];
         let name = name.to_ascii_lowercase();
         let mut words = name.split(|letter: char| !letter.is_alphabetic());
-        let place = if name == "pid" { Place::Main } else { Place::Other };
+        let place = if name == "pid" { PidFileKind::Main } else { PidFileKind::Other };
         words.any(|word| WORDS.contains(&word)).then_some(place)
     }
 }
@@ -53,7 +53,13 @@ enum Binding {
 }
 
 /// Decides to which process, if any, a lock is bound after a thread has written `pid` into it.
-fn decide(processes: &dyn Processes, lock: &Lock, thread: u32, pid: u32, place: Place) -> Binding {
+fn decide(
+    processes: &dyn Processes,
+    lock: &Lock,
+    thread: u32,
+    pid: u32,
+    place: PidFileKind,
+) -> Binding {
     let Holder::Nearest(creators) = &lock.holder else { return Binding::Unchanged };
     let bound = lock.znode().and_then(|znode| znode.process);
     let named = processes.find(Caller::of_thread(thread), pid).ok();
@@ -69,7 +75,7 @@ fn decide(processes: &dyn Processes, lock: &Lock, thread: u32, pid: u32, place: 
         Some(process) if is_by_holder && creators.contains(&process) => {
             Binding::Process(process, Holder::of_creator(creators.clone(), named))
         }
-        Some(process) if place == Place::Main && (is_by_holder || bound.is_some()) => {
+        Some(process) if place == PidFileKind::Main && (is_by_holder || bound.is_some()) => {
             Binding::Process(process, Holder::of_creator(writers, named))
         }
         // After `daemon & echo $! > lock/pid`, the lock must outlive the script.
@@ -79,14 +85,14 @@ fn decide(processes: &dyn Processes, lock: &Lock, thread: u32, pid: u32, place: 
 
 /// Returns this mount's lock in a lock area for which `file` may be the PID file: the file itself,
 /// or its directory.
-fn lock_with(fs: &Filesystem, file: &Inode) -> Option<(Lock, Place)> {
+fn lock_with(fs: &Filesystem, file: &Inode) -> Option<(Lock, PidFileKind)> {
     let held = |Inode { path, znode, .. }: &Inode| {
         let lock = fs.locks.registry().held(path, &znode.stat).cloned();
         lock.filter(|_| Metadata::of(&znode.acl).has_area_lock_mark)
     };
     match held(file) {
-        Some(lock) => Some((lock, Place::Main)),
-        None => held(&fs.cache.inode(file.parent).ok()?).zip(Place::in_directory(&file.name)),
+        Some(lock) => Some((lock, PidFileKind::Main)),
+        None => held(&fs.cache.inode(file.parent).ok()?).zip(PidFileKind::in_directory(&file.name)),
     }
 }
 
@@ -176,12 +182,12 @@ mod tests {
 
     #[test]
     fn only_some_names_announce_a_pid() {
-        assert_eq!(Place::in_directory("PID"), Some(Place::Main));
+        assert_eq!(PidFileKind::in_directory("PID"), Some(PidFileKind::Main));
         for name in ["backup.pid", "pid.tmp", ".owner", "lock_pid"] {
-            assert_eq!(Place::in_directory(name), Some(Place::Other), "{name}");
+            assert_eq!(PidFileKind::in_directory(name), Some(PidFileKind::Other), "{name}");
         }
         for name in ["count", "ppid", "rapid", "blocks"] {
-            assert_eq!(Place::in_directory(name), None, "{name}");
+            assert_eq!(PidFileKind::in_directory(name), None, "{name}");
         }
     }
 }

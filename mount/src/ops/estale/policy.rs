@@ -35,7 +35,7 @@ pub(crate) enum Request {
 
 /// The state of the dentries that lead to an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Name {
+pub(super) enum DentryState {
     Current,
     /// A remote rename has moved the inode or an ancestor, and the kernel may still have the old
     /// dentry.
@@ -68,18 +68,18 @@ pub(super) enum Refuse {
 
 /// Returns which callers get `ESTALE` for a request. `is_retried` says whether the thread has
 /// reached the inode in an ESTALE retry.
-pub(super) fn refusal(request: Request, name: Name, is_retried: bool) -> Refuse {
+pub(super) fn refusal(request: Request, name: DentryState, is_retried: bool) -> Refuse {
     match (request, name) {
         // Linux retries a system call only once (`retry_estale`).
         _ if is_retried => Refuse::Never,
-        (_, Name::Current) | (Request::Passing, _) => Refuse::Never,
+        (_, DentryState::Current) | (Request::Passing, _) => Refuse::Never,
         // Opens and changes of entries always have a path (`do_filp_open`, `do_mkdirat`,
         // `do_unlinkat`, `do_renameat2`).
-        (Request::Change, _) | (Request::Open, Name::Removed) => Refuse::Always,
+        (Request::Change, _) | (Request::Open, DentryState::Removed) => Refuse::Always,
         (Request::Open, _) => Refuse::IfVisible,
         // fchmod(2) and fstat(2) send the same requests as chmod(2) and stat(2), but have no ESTALE
         // retry (`vfs_fchmod`, `vfs_fstat`).
-        (Request::SetAttributes, _) | (Request::Attributes, Name::Removed) => {
+        (Request::SetAttributes, _) | (Request::Attributes, DentryState::Removed) => {
             Refuse::UnlessDescriptor
         }
         // The permission check of fchdir(2) and inotify_add_watch(2) has no ESTALE retry
@@ -90,7 +90,7 @@ pub(super) fn refusal(request: Request, name: Name, is_retried: bool) -> Refuse 
         (Request::Absent, _) => Refuse::IfRetryable,
         // A rename between the old and the new dentry of one inode would succeed without a request
         // (`vfs_rename`).
-        (Request::NewName, Name::Old) => Refuse::IfRetryableChange,
+        (Request::NewName, DentryState::Old) => Refuse::IfRetryableChange,
         (Request::NewName, _) => Refuse::Never,
     }
 }
@@ -102,14 +102,15 @@ mod tests {
 
     const REQUESTS: [Request; 7] =
         [Change, SetAttributes, Open, Attributes, Absent, NewName, Passing];
-    const DOUBTS: [Name; 3] = [Name::Old, Name::Expired, Name::Removed];
+    const OUTDATED: [DentryState; 3] =
+        [DentryState::Old, DentryState::Expired, DentryState::Removed];
 
     #[test]
     fn the_documented_table_has_every_decision() {
         let page = include_str!("policy.rs");
         for request in REQUESTS {
             let row = page.lines().find(|line| line.starts_with(&format!("//! | `{request:?}`: ")));
-            let cells = DOUBTS.map(|name| format!("| {:?} ", refusal(request, name, false)));
+            let cells = OUTDATED.map(|name| format!("| {:?} ", refusal(request, name, false)));
             assert!(row.unwrap().ends_with(&format!("{}|", cells.concat())), "{request:?}");
         }
     }
@@ -117,8 +118,8 @@ mod tests {
     #[test]
     fn neither_a_current_name_nor_an_estale_retry_is_refused() {
         for request in REQUESTS {
-            assert_eq!(refusal(request, Name::Current, false), Refuse::Never);
-            for name in DOUBTS.into_iter().chain([Name::Current]) {
+            assert_eq!(refusal(request, DentryState::Current, false), Refuse::Never);
+            for name in OUTDATED.into_iter().chain([DentryState::Current]) {
                 assert_eq!(refusal(request, name, true), Refuse::Never);
             }
         }

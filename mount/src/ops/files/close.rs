@@ -82,12 +82,12 @@ pub(crate) fn release(fs: &Filesystem, handle: u64) -> Option<Closing> {
         LockKind::Znode(_) => None,
     };
     let held: Vec<_> = ended.iter().filter_map(unlock).collect();
-    let is_doomed = ended.iter().any(|lock| lock.znode().is_some());
-    if is_doomed {
+    let deletes_znode = ended.iter().any(|lock| lock.znode().is_some());
+    if deletes_znode {
         *file.fences() = Default::default();
     }
     // The commit of a killed process may still be pending.
-    let changes = is_doomed || file.has_uncommitted();
+    let changes = deletes_znode || file.has_uncommitted();
     let changes = changes || file.state().is_unfinished() || file.state().stream.is_interim;
     let barrier = changes.then(|| fs.barriers.raise(file.inode));
     let is_due = changes || !ended.is_empty();

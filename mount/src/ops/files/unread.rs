@@ -14,12 +14,13 @@ use crate::files::FileHandle;
 use crate::ops::Filesystem;
 
 /// How long a program may take from its open or fstat(2) to its first read.
-const PROMISE: Duration = Duration::from_secs(1);
+const STABLE_LENGTH_TIME: Duration = Duration::from_secs(1);
 
 /// Gives an open file the newest value if it has read none. After a failure it keeps its value.
 pub(crate) async fn renew(fs: &Filesystem, caller: Caller, file: &FileHandle) {
     let Some(held) = file.state().unread_value().cloned() else { return };
-    let is_recent = file.state().promised_at.is_some_and(|at| fs.tree.now() < at + PROMISE);
+    let is_recent =
+        file.state().promised_at.is_some_and(|at| fs.tree.now() < at + STABLE_LENGTH_TIME);
     if !fs.barriers.is_settled(file.inode) && fs.tree.is_connected() {
         fs.barriers.settle(file.inode).await;
     }

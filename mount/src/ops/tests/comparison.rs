@@ -397,7 +397,7 @@ async fn a_comparison_comes_after_queued_changes_and_does_not_swallow_them() {
     mount.mkdir("/d/lock@eph").await.unwrap();
     // The echo of the creation makes the file count as announced.
     let created = Child::created(mount.tree.last_zxid(), AnnouncedKind::Directory);
-    filesystem.cache.announcer().announced.told("/d/lock", created);
+    filesystem.cache.announcer().announced.mark_announced("/d/lock", created);
     miss(&mount, &filesystem);
     assert_eq!(filesystem.replayer.compare().await, Ok(true));
     assert!(filesystem.cache.announcer().changes.has_compared("/d/lock"));
@@ -459,7 +459,7 @@ async fn a_file_that_was_renamed_here_and_forgotten_is_reported_when_it_gets_a_c
     let echoed = filesystem.clone();
     mount.tree.before(OpCode::Multi, move |tree| {
         let created = Child::created(Zxid(tree.last_zxid().0 + 1), AnnouncedKind::Unknown);
-        echoed.cache.announcer().announced.told("/d/new", created);
+        echoed.cache.announcer().announced.mark_announced("/d/new", created);
     });
     mount.rename("/d/file", "/d/new").await.unwrap();
     filesystem.forget(inode, u64::MAX);

@@ -43,7 +43,7 @@ async fn a_holder_is_fenced_after_its_contender_was_deleted_during_an_outage() {
     tokio::task::yield_now().await;
     let held = mount.filesystem.locks.queues.table().held(file.0).cloned().unwrap();
     mount.tree.delete(&held.contender);
-    mount.filesystem.tree.doubt();
+    mount.filesystem.tree.note_missed_events();
     mount.filesystem.locks.verify().await.unwrap();
     let written = mount.write(file.1, 0, "late").await.and(mount.filesystem.fsync(file.1).await);
     assert_eq!((written, mount.tree.data("/f").as_deref()), (Err(Errno::ESTALE), Some("")));
@@ -55,7 +55,7 @@ async fn locks_stay_unverified_until_the_servers_have_answered_for_them() {
     let (fs, file) = (&mount.filesystem, open(&mount).await);
     lock(&mount, file, LockMode::Exclusive).await.unwrap();
     tokio::task::yield_now().await;
-    fs.tree.doubt();
+    fs.tree.note_missed_events();
     mount.tree.reject(OpCode::Exists, znodefs::ErrorCode::ThrottledOp);
     assert_eq!(fs.locks.verify().await.unwrap_err().errno(), Errno::EAGAIN);
     mount.tree.take_log();
@@ -78,7 +78,7 @@ async fn a_lock_that_has_become_unreadable_is_not_lost() {
     let (mount, holder) = holding().await;
     tokio::task::yield_now().await;
     mount.tree.set_acl("/d/lock", "world:anyone:d");
-    mount.filesystem.tree.doubt();
+    mount.filesystem.tree.note_missed_events();
     mount.filesystem.locks.verify().await.unwrap();
     mount.filesystem.mkdir(holder, ROOT, OsStr::new("work"), 0o755).await.unwrap();
 }

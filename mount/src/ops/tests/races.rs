@@ -43,8 +43,8 @@ async fn the_time_of_a_failed_copy_does_not_reach_another_file() {
     mount.tree.create("/f", Some(""));
     assert_eq!(mount.close(handle).await, Err(Errno::ESTALE));
     // A time is stored in the ACL.
-    let successor = mount.tree.stat("/f").unwrap();
-    assert_eq!((successor.aversion, successor.version), (0, 0));
+    let new_file = mount.tree.stat("/f").unwrap();
+    assert_eq!((new_file.aversion, new_file.version), (0, 0));
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{Request, Response, report};
 use znodefs::{CreateMode, ErrorCode, SessionId};
 
-use super::Pulse;
+use super::Heartbeat;
 use crate::process::cli::MountSource;
 use crate::process::plan::MountPlan;
 use crate::tree::once::marker_acl;
@@ -45,9 +45,9 @@ impl Reporter {
         Some(Reporter { client: client.clone(), report, stored_in: None, pause: Duration::ZERO })
     }
 
-    pub(super) async fn follow(mut self, mut pulses: watch::Receiver<Pulse>) {
-        while pulses.changed().await.is_ok() {
-            let problems = pulses.borrow().problems.clone();
+    pub(super) async fn keep_updated(mut self, mut heartbeats: watch::Receiver<Heartbeat>) {
+        while heartbeats.changed().await.is_ok() {
+            let problems = heartbeats.borrow().problems.clone();
             match std::mem::take(&mut self.pause) {
                 Duration::ZERO => self.update(problems).await,
                 pause => sleep(pause).await,

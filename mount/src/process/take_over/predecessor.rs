@@ -43,7 +43,7 @@ pub(in crate::process) struct TakeOverRequest {
 /// Listens for successors.
 pub(in crate::process) struct TakeOverListener {
     listener: UnixListener,
-    applied: mpsc::UnboundedSender<TakeOverRequest>,
+    requests: mpsc::UnboundedSender<TakeOverRequest>,
     queue: mpsc::UnboundedReceiver<TakeOverRequest>,
 }
 
@@ -64,8 +64,8 @@ impl ServingMount {
 
 impl TakeOverListener {
     pub(in crate::process) fn listen(device: (u32, u32)) -> io::Result<TakeOverListener> {
-        let (applied, queue) = mpsc::unbounded_channel();
-        Ok(TakeOverListener { listener: channel::listen(device)?, applied, queue })
+        let (requests, queue) = mpsc::unbounded_channel();
+        Ok(TakeOverListener { listener: channel::listen(device)?, requests, queue })
     }
 
     /// Sends the mount's settings to each successor that connects, until one asks to take over.
@@ -105,14 +105,14 @@ impl TakeOverListener {
                 has_watches: mount.events.is_some(),
             };
             let identities = Identities::of(plan);
-            let applied = self.applied.clone();
+            let requests = self.requests.clone();
             // Ignore errors: a successor that rejects the mount's settings reports the reason
             // itself.
             tokio::task::spawn_blocking(move || {
                 channel.send(Ok::<_, String>(VERSION)).ok()?;
                 channel.send((offer, identities)).ok()?;
                 let limit = channel.receive().ok()?;
-                applied.send(TakeOverRequest { channel, limit }).ok()
+                requests.send(TakeOverRequest { channel, limit }).ok()
             });
         }
     }
@@ -120,17 +120,17 @@ impl TakeOverListener {
 
 /// Quiesces the mount and transfers it. Returns whether the successor has it. If so, no task runs
 /// again, and the process must exit without dropping anything that would answer a request or close
-/// the session. `knock` must cause a request to the mount.
+/// the session. `wake_mount` must cause a request to the mount.
 pub(in crate::process) async fn hand_over(
     request: TakeOverRequest,
     mount: ServingMount,
-    knock: impl Fn() + Send + Sync + 'static,
+    wake_mount: impl Fn() + Send + Sync + 'static,
 ) -> bool {
     let (report, outcome) = oneshot::channel();
     tokio::spawn(async move {
         let TakeOverRequest { channel, limit } = request;
         let successor = channel.peer();
-        let _rest = match quiesce(&mount, limit, &knock).await {
+        let _quiesced = match quiesce(&mount, limit, &wake_mount).await {
             Ok(rest) => rest,
             Err(error) => {
                 let _ = channel.send(Err::<(), _>(error.to_string()));
@@ -157,7 +157,7 @@ pub(in crate::process) async fn hand_over(
 async fn quiesce(
     mount: &ServingMount,
     limit: Duration,
-    knock: &(dyn Fn() + Sync),
+    wake_mount: &(dyn Fn() + Sync),
 ) -> Result<impl Send + use<>> {
     let ServingMount { served, client, .. } = mount;
     let started = Instant::now();
@@ -189,7 +189,7 @@ async fn quiesce(
         if mount.is_connected() || served.is_quiet() || served.only_waits() {
             let gate = served.close_gate();
             let closed = Instant::now();
-            knock();
+            wake_mount();
             while closed.elapsed() < drain_timeout {
                 if gate.has_stopped() && served.is_quiet() {
                     return Ok((gate, replay));

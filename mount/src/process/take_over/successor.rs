@@ -186,9 +186,9 @@ impl Attempt<'_> {
             self.offer.has_watches.then(|| ReplayHelper::start(&plan.invocation.mountpoint));
         let helper = helper.transpose().context("cannot start the replay helper process")?;
         helper.iter().for_each(|helper| helper.arm(identity.device));
-        let rest_limit = plan.invocation.options.connect_timeout();
-        channel.set_limit(Some(rest_limit + ANSWER_LIMIT))?;
-        channel.send(rest_limit)?;
+        let quiesce_limit = plan.invocation.options.connect_timeout();
+        channel.set_limit(Some(quiesce_limit + ANSWER_LIMIT))?;
+        channel.send(quiesce_limit)?;
         let (channel, (device, handover)) = receive(channel, read_state).await?;
         let (Handover { mut ticket, position, mount }, extensions) = handover;
         let position = Convert::from_saved(position);

@@ -8,7 +8,7 @@
 
 use znodefs::{Stat, Zxid, path};
 
-use super::{AttributeEvents, Concealed, KernelView};
+use super::{AttributeEvents, KernelView, Unreadable};
 use crate::cache::inode_table::InodeTable;
 use crate::cache::view::effects::Effects;
 use crate::events::announced::Announced;
@@ -55,8 +55,8 @@ impl ClosedDirectories<'_> {
     pub(crate) fn close_with_entries(&mut self, directory: &str, after: Zxid) {
         self.close(directory, after);
         for name in self.announced.names(directory) {
-            let concealed = Concealed { since: after, was_readable: true };
-            self.attributes.conceal(&path::join(directory, &name), concealed);
+            let unreadable = Unreadable { since: after, was_readable: true };
+            self.attributes.mark_unreadable(&path::join(directory, &name), unreadable);
         }
     }
 
@@ -65,7 +65,7 @@ impl ClosedDirectories<'_> {
         if let Some(gap) = self.attributes.gaps.get_mut(directory).filter(|gap| gap.until.is_none())
         {
             gap.until = Some(zxid);
-            self.attributes.doubtful.insert(directory.into());
+            self.attributes.to_relist.insert(directory.into());
             self.forget_listing(directory);
             self.effects.wake();
         }

@@ -21,13 +21,13 @@ pub(crate) fn enqueue(fs: &Filesystem, close: Close) -> Option<QueuedClose<'_>> 
     if close.flush.is_some() && !is_queued {
         forget_ended_locks(fs, &file);
     }
-    let must_follow = |lock: &Lock| {
+    let must_wait = |lock: &Lock| {
         !fs.tree.has_quorum()
             || committer.closes.has_kept()
             || committer.has_uncommitted_under(&lock.fence)
     };
     let is_due =
-        file.has_uncommitted() || is_queued || locks_ended_by(fs, close).iter().any(must_follow);
+        file.has_uncommitted() || is_queued || locks_ended_by(fs, close).iter().any(must_wait);
     is_due.then(|| committer.closes.push(close, file))
 }
 
@@ -83,14 +83,14 @@ pub(crate) async fn commit_before_release(fs: &Filesystem, handle: u64) -> Resul
     let _barrier = fs.barriers.raise(file.inode);
     let locks = locks_ended_by(fs, Close { handle, flush: None });
     // The data of `NAME@fd` needs no commit, since this close deletes its znode.
-    let is_doomed = locks.iter().any(|lock| lock.znode().is_some() && lock.handles == [handle]);
-    if is_doomed {
+    let deletes_znode = locks.iter().any(|lock| lock.znode().is_some() && lock.handles == [handle]);
+    if deletes_znode {
         *file.fences() = Default::default();
     }
     for lock in locks.iter().filter(|lock| lock.handles == [handle]) {
         fs.committer.commit_under(&lock.fence).await?;
     }
-    if is_doomed {
+    if deletes_znode {
         return Ok(());
     }
     match fs.committer.commit_named(Trigger::Release, &file).await {
