@@ -56,7 +56,8 @@ pub(crate) async fn guard<T>(
 }
 
 pub(super) fn path_of(fs: &Filesystem, (parent, name): (u64, &OsStr)) -> Option<String> {
-    let directory = fs.cache.inode(parent).ok()?;
+    let inodes = fs.cache.inodes();
+    let directory = inodes.get(parent)?;
     match naming::parse(name, directory.is_root()).ok()? {
         FileName::Znode(name) | FileName::AsDirectory(name) | FileName::Creation(name, _) => {
             Some(path::join(&directory.path, &name))

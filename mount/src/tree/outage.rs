@@ -85,7 +85,8 @@ impl Tree {
             tokio::select! {
                 biased;
                 answer = &mut asked => break answer,
-                () = self.clock.sleep(timeout) => {}
+                // A reply from the cache needs no timer.
+                () = async { self.clock.sleep(timeout).await } => {}
             }
             // A slow but connected server may have reported changes that programs have seen. So
             // outdated attributes are used only while disconnected.

@@ -41,7 +41,11 @@ impl Default for Misses {
 
 impl Misses {
     pub(crate) fn record(&self, thread: u32, path: String) {
-        let (mut tables, path) = (self.0.lock(), Arc::<str>::from(path));
+        let mut tables = self.0.lock();
+        if tables.by_thread.get(&thread).is_some_and(|last| **last == path) {
+            return;
+        }
+        let path = Arc::<str>::from(path);
         if let Some((thread, evicted)) = tables.by_thread.push(thread, path.clone()) {
             tables.by_path.remove(&(evicted, thread));
         }
