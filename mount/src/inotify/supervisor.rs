@@ -246,7 +246,11 @@ impl SharedHelper {
         // The helper prints nothing, and must not keep our standard error open.
         let mut process = ROLE.command(&self.mountpoint).stderr(Stdio::null()).spawn()?;
         let mut replies = BufReader::new(process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?);
-        for (slot, thread) in self.threads.iter().zip(receive::<Vec<u32>>(&mut replies)?) {
+        let threads: Vec<u32> = receive(&mut replies).inspect_err(|_| {
+            // Each failed start would leave a zombie.
+            let _ = process.kill().and_then(|()| process.wait());
+        })?;
+        for (slot, thread) in self.threads.iter().zip(threads) {
             slot.store(thread, Ordering::Release);
         }
         *self.pipe.lock() = process.stdin.take();
