@@ -1,11 +1,15 @@
 //! Released formats never change.
 
 use std::fmt::Write;
+use std::sync::Arc;
 
 use serde_reflection::{Tracer, TracerConfig};
 use znodefs::recipe::LockMode;
 
 use super::*;
+use crate::MountOptions;
+use crate::ops::Filesystem;
+use crate::tree::in_memory::TestTree;
 
 /// No test writes this file. A release moves the lines of `unreleased.txt` to its end.
 const RELEASED: &str = include_str!("released.txt");
@@ -65,4 +69,66 @@ fn releases_with_and_without_an_extension_understand_each_other() {
     assert_eq!(numbers([&whole[..], b"a later format"].concat()), Some((7, vec![(1, 2)])));
     whole.pop();
     assert_eq!(numbers(whole), None, "half an extension");
+}
+
+/// The releases whose mounts `samples/record.py` has recorded, with formats 1 to 4.
+const RELEASES: [&str; 4] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+
+fn sample(release: &str, message: &str) -> Vec<u8> {
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/formats/samples");
+    std::fs::read(format!("{directory}/{release}.{message}")).unwrap()
+}
+
+#[test]
+fn the_messages_of_each_release_are_read_and_written_byte_for_byte() {
+    for (appended, release) in RELEASES.into_iter().enumerate() {
+        let offer = sample(release, "offer");
+        assert!(encode(Decoder(&offer).offer().unwrap()).unwrap().starts_with(&offer), "{release}");
+        let state = sample(release, "state");
+        let (v1, Extensions { v2, v3, v4, .. }) = Decoder(&state).state::<v1::Handover>().unwrap();
+        let parts = [encode(v1), encode(v2), encode(v3), encode(v4)].map(Result::unwrap);
+        assert_eq!(parts[..=appended].concat(), state, "{release}");
+    }
+}
+
+/// Encodes the parts of a state that loading leaves as they are. Hash tables have no order.
+fn lasting_parts(state: &mut (v1::SavedFilesystem, Extensions)) -> [Vec<u8>; 7] {
+    let (v1::SavedFilesystem { view, files, directories, locks, tree, .. }, appended) = state;
+    view.inodes.sort_by_key(|(inode, _)| inode.number);
+    // No release since 0.4.0 uses this field, so no working type has it.
+    view.announced.directories.0.iter_mut().for_each(|(_, directory)| directory.attempts = 0);
+    appended.v3.deletions.sort_by_key(|(inode, _)| *inode);
+    appended.v4.replacements.sort_by_key(|replacement| replacement.inode);
+    let parts = [
+        encode(&view.inodes),
+        encode(&view.announced.directories),
+        encode(files),
+        encode(directories),
+        encode(&locks.registry),
+        encode(&tree.markers),
+        encode((&appended.v3.deletions, &appended.v4)),
+    ];
+    parts.map(Result::unwrap)
+}
+
+#[tokio::test]
+async fn the_state_of_each_release_survives_the_working_types() {
+    for release in RELEASES {
+        let bytes = sample(release, "state");
+        let (handover, extensions) = Decoder(&bytes).state::<v1::Handover>().unwrap();
+        let mut state = (handover.mount.filesystem, extensions);
+        let before = lasting_parts(&mut state);
+        let tree = TestTree::new();
+        tree.renew_session(handover.ticket.session_id());
+        let fs = Filesystem::new(Arc::new(tree), &MountOptions::default());
+        fs.load(state.0, state.1);
+
+        let locks: Vec<_> = fs.locks.registry().fenced().map(|lock| lock.path.clone()).collect();
+        assert_eq!(locks, ["/job", "/lock"], "{release}");
+        let unsaved = fs.files.all().into_iter().filter(|file| file.state().has_data());
+        let unsaved: Vec<_> = unsaved.map(|it| fs.cache.inode(it.inode).unwrap().path).collect();
+        assert_eq!(unsaved, ["/draft".into()], "{release}");
+        assert_eq!(fs.disagreement(), None, "{release}");
+        assert_eq!(lasting_parts(&mut fs.save()), before, "{release}");
+    }
 }
