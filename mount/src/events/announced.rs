@@ -115,7 +115,7 @@ const LISTING_TIME_MAX: Duration = Duration::from_secs(2);
 const WATCHING_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The state reported to local programs.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Announced {
     directories: BTreeMap<Arc<str>, AnnouncedDirectory>,
     names: usize,
@@ -145,22 +145,6 @@ pub(crate) struct Missed {
     /// All changes up to this zxid have been announced or queued.
     pub reported_up_to: Zxid,
     misses: u64,
-}
-
-impl Default for Announced {
-    fn default() -> Announced {
-        Announced {
-            directories: BTreeMap::new(),
-            names: 0,
-            unsurveyed: VecDeque::new(),
-            surveys: 0,
-            reported_up_to: None,
-            misses: 0,
-            may_be_restored: false,
-            due: HashMap::new(),
-            seen: HashSet::new(),
-        }
-    }
 }
 
 impl Announced {
