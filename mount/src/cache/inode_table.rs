@@ -359,7 +359,7 @@ impl InodeTable {
 
     /// Detaches the dentry of an inode after a remote change. With `znode_remains` the inode stays live,
     /// because its znode still exists with another type or name.
-    pub(crate) fn remove_dentry(&mut self, number: u64, znode_remains: bool) {
+    pub(crate) fn removed_remotely(&mut self, number: u64, znode_remains: bool) {
         if znode_remains { self.detach(number) } else { self.end(number, Lifecycle::remove) }
     }
 
@@ -394,7 +394,7 @@ impl InodeTable {
         for number in numbers {
             match self.get(number).filter(|inode| inode.existed_at() < zxid) {
                 Some(inode) if inode.is_accessed => self.displace(number),
-                Some(_) => self.remove_dentry(number, false),
+                Some(_) => self.removed_remotely(number, false),
                 None => {}
             }
         }
@@ -471,7 +471,7 @@ impl InodeTable {
         if !self.inodes.contains_key(&number) {
             match self.find(parent, name) {
                 Some(same) if same.czxid() == znode.stat.czxid => {
-                    self.remove_dentry(same.number, true)
+                    self.removed_remotely(same.number, true)
                 }
                 Some(newer) if newer.is_created_after(znode.stat.czxid) => {
                     return self.insert_gone(Inode::new(number, dentry, shape, path.into(), znode));

@@ -56,7 +56,7 @@ impl Served {
     }
 
     /// Returns whether the only pending calls are those that a successor can continue.
-    pub(crate) fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiesced(&self) -> bool {
         self.filesystem.can_save(self.router.pending())
     }
 

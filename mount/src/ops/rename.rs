@@ -386,14 +386,14 @@ fn operations_for(
         Some((target, same))
             if shape.is_leaf() && *same == shape && !fs.access.is_own_read_only(&target.acl) =>
         {
-            let new_file = permissions::new_file(fs, &sources[0], target);
+            let replacing_file = permissions::replacing_file(fs, &sources[0], target);
             if shape == Shape::File
-                && new_file.stat.ephemeral_owner == target.stat.ephemeral_owner
-                && permissions::differ(fs, &new_file, target)
+                && replacing_file.stat.ephemeral_owner == target.stat.ephemeral_owner
+                && permissions::differ(fs, &replacing_file, target)
                 && permissions::may_recreate(fs, place, target)
             {
                 // Delete the target at any version, since a rename replaces whatever value it has.
-                let (sources, target) = ([new_file], Stat { version: -1, ..target.stat });
+                let (sources, target) = ([replacing_file], Stat { version: -1, ..target.stat });
                 return checked(move_subtree(&sources, to, Some(&target), renamer), &sources);
             }
             replace_file(&sources[0], to, &target.stat, renamer)

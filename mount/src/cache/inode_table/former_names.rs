@@ -102,7 +102,7 @@ impl InodeTable {
     pub(super) fn drop_replaced(&mut self, path: &str) {
         let replaced = self.at_path(path).filter(|it| it.shape.is_leaf());
         for number in replaced.map(|inode| inode.number).collect::<Vec<_>>() {
-            self.remove_dentry(number, false);
+            self.removed_remotely(number, false);
         }
     }
 
@@ -125,7 +125,7 @@ impl InodeTable {
     pub(in crate::cache) fn detach_renamed(&mut self, number: u64) {
         let Some(inode) = self.get(number).filter(|inode| self.is_named(inode)) else { return };
         let name = (inode.parent, inode.name.clone());
-        self.remove_dentry(number, true);
+        self.removed_remotely(number, true);
         self.former.entry(name).or_insert(number);
     }
 
@@ -145,7 +145,7 @@ impl InodeTable {
     }
 
     fn set_name(&mut self, number: u64, dentry: Dentry) -> Arc<str> {
-        self.remove_dentry(number, true);
+        self.removed_remotely(number, true);
         self.retired.remove(&number);
         let name: Arc<str> = dentry.name.into();
         if let Some(inode) = self.inodes.get_mut(&number) {

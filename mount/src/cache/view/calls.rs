@@ -51,7 +51,7 @@ impl KernelView {
                 inodes.update(number, znode);
                 inodes.attributes_shown(number, replies.now);
             }
-            Outcome::Gone(number) => inodes.remove_dentry(number, false),
+            Outcome::Gone(number) => inodes.removed_remotely(number, false),
             Outcome::Shown(number, value) => inodes.keep_stat_of(number, value),
             Outcome::Read(asked, inode, value) => {
                 replies.keep_value(asked, inode.path.clone(), value)
@@ -148,7 +148,7 @@ impl KernelView {
     /// inode, and expires the target's dentry. With `znode_remains`, only the file type differs.
     pub(crate) fn drop_source(&mut self, from: Dentry, to: Dentry, znode_remains: bool) {
         if let Some(source) = self.inodes.find(from.parent, from.name) {
-            self.inodes.remove_dentry(source.number, znode_remains);
+            self.inodes.removed_remotely(source.number, znode_remains);
         }
         self.effects.expire(vec![(to.parent, to.name.into())]);
         // The moved dentry may be stale after a remote rename, and point to another file.

@@ -51,7 +51,7 @@ impl KernelView {
                 announcer.past_replayed(path, change, shape)
             }
             ReplayProgress::Removed { inode, znode_remains } => {
-                inodes.remove_dentry(inode, znode_remains)
+                inodes.removed_remotely(inode, znode_remains)
             }
             ReplayProgress::LeftBehind(path, zxid) => inodes.displace_within(path, zxid),
             ReplayProgress::Gone(path, before) => inodes.displace_unreachable(path, before),

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 /// How long after a thread's `ESTALE` or last lookup its requests count as the ESTALE retry.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_WINDOW: Duration = Duration::from_secs(1);
 
 /// How many lookups may extend the deadline of an ESTALE retry.
 const LOOKUPS_MAX: usize = 48;
@@ -94,7 +94,7 @@ impl EstaleRetries {
         let shared = all.remove(&thread).filter(|it| thread == 0 && now < it.until);
         let mut new = shared.unwrap_or_default();
         Arc::make_mut(new.inodes.get_or_insert_default()).extend(inodes);
-        let (purpose, until) = (purpose.max(new.purpose), now + RETRY_TIMEOUT);
+        let (purpose, until) = (purpose.max(new.purpose), now + RETRY_WINDOW);
         all.insert(
             thread,
             EstaleRetry { refused_at: Some(now), purpose, until, lookups: 0, ..new },
@@ -111,7 +111,7 @@ impl EstaleRetries {
         };
         *lookups += 1;
         if *lookups <= LOOKUPS_MAX {
-            *until = now + RETRY_TIMEOUT;
+            *until = now + RETRY_WINDOW;
         }
         let Some(found) = found else { return };
         match (inodes.get(&found), is_sound) {
@@ -201,8 +201,8 @@ mod tests {
         assert_eq!(reached(&all, 2, NOW), [None; 3], "another thread");
         all.looked_up(1, Some(20), false, NOW);
         assert_eq!(reached(&all, 1, NOW), [Some(Refused), None, None], "below an old name");
-        assert_eq!(reached(&all, 1, NOW + RETRY_TIMEOUT), [None; 3]);
-        assert!(all.allows_caching(10, NOW + RETRY_TIMEOUT));
+        assert_eq!(reached(&all, 1, NOW + RETRY_WINDOW), [None; 3]);
+        assert!(all.allows_caching(10, NOW + RETRY_WINDOW));
     }
 
     #[test]
@@ -215,7 +215,7 @@ mod tests {
         }
         assert_eq!(reached(&all, 0, NOW), [Some(Refused), Some(Removed), None]);
         assert_eq!([0, 1].map(|it| all.of(it).purpose(NOW)), [Some(Purpose::Change), None]);
-        assert_eq!(reached(&all, 0, NOW + RETRY_TIMEOUT), [None, Some(Removed), None]);
+        assert_eq!(reached(&all, 0, NOW + RETRY_WINDOW), [None, Some(Removed), None]);
     }
 
     #[test]
@@ -223,10 +223,10 @@ mod tests {
         let (all, mut now) = (EstaleRetries::default(), NOW);
         all.begin(1, Purpose::Unknown, [(10, Refused)], now);
         for _ in 0..=LOOKUPS_MAX {
-            now += RETRY_TIMEOUT / 2;
+            now += RETRY_WINDOW / 2;
             assert!(all.of(1).purpose(now).is_some());
             all.looked_up(1, None, true, now);
         }
-        assert_eq!(all.of(1).purpose(now + RETRY_TIMEOUT / 2), None);
+        assert_eq!(all.of(1).purpose(now + RETRY_WINDOW / 2), None);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use fuser::Errno;
 use znodefs::{SessionId, Stat};
 
-use super::permissions::{differ, may_recreate, new_file, restrict_target};
+use super::permissions::{differ, may_recreate, replacing_file, restrict_target};
 use super::{
     Name, drop_outdated_source, move_files, raise_barriers, renamer, store_moved, targets_of,
 };
@@ -78,9 +78,9 @@ fn recreation(
         if target.stat.ephemeral_owner != SessionId(0) || !may_recreate(fs, place, target) {
             return None;
         }
-        let new_file = new_file(fs, moved, target);
-        is_needed |= differ(fs, &new_file, target);
-        operations.extend(move_subtree(&[new_file], &place.path, None, renamer(fs)).ok()?);
+        let replacing_file = replacing_file(fs, moved, target);
+        is_needed |= differ(fs, &replacing_file, target);
+        operations.extend(move_subtree(&[replacing_file], &place.path, None, renamer(fs)).ok()?);
     }
     operations.sort_by_key(|operation| matches!(operation, RenameOperation::Create { .. }));
     is_needed.then_some(operations)

@@ -15,16 +15,16 @@ use crate::tree::{Target, Znode};
 
 /// Returns the source as it is to be created in place of a target: with its own metadata, and the
 /// identities that the target admits.
-pub(super) fn new_file(fs: &Filesystem, source: &MovedZnode, target: &Znode) -> MovedZnode {
+pub(super) fn replacing_file(fs: &Filesystem, source: &MovedZnode, target: &Znode) -> MovedZnode {
     let restricted = restricted(fs, source, &target.acl).unwrap_or_else(|| target.acl.to_vec());
     let acl = Metadata::of(&source.acl).stored_in(entries(fs, source, &restricted));
     MovedZnode { acl: fs.access.storable(acl, &target.acl), ..source.clone() }
 }
 
 /// Returns whether the new file differs from the target that it replaces in owner, mode or privacy.
-pub(super) fn differ(fs: &Filesystem, new_file: &MovedZnode, target: &Znode) -> bool {
+pub(super) fn differ(fs: &Filesystem, replacing_file: &MovedZnode, target: &Znode) -> bool {
     let permissions = |acl: &[Acl]| (fs.access.ownership(acl, false), fs.access.is_private(acl));
-    permissions(&new_file.acl) != permissions(&target.acl)
+    permissions(&replacing_file.acl) != permissions(&target.acl)
 }
 
 /// Returns whether the mount can create a target again without losing its ACL, its rule or its

@@ -186,12 +186,12 @@ async fn quiesce(
         ensure!(!served.is_disconnected(), "it was unmounted");
         // During an outage the pending calls cannot drain, so holding new requests back would be
         // useless.
-        if mount.is_connected() || served.is_quiet() || served.only_waits() {
+        if mount.is_connected() || served.is_quiesced() || served.only_waits() {
             let gate = served.close_gate();
             let closed = Instant::now();
             wake_mount();
             while closed.elapsed() < drain_timeout {
-                if gate.has_stopped() && served.is_quiet() {
+                if gate.has_stopped() && served.is_quiesced() {
                     return Ok((gate, replay));
                 }
                 if gate.has_stopped() && served.only_waits() {
