@@ -180,6 +180,15 @@ fn a_write_that_exceeds_the_limit_is_rejected() {
     assert_eq!(database.write(0, b"1", LIMIT), Ok(()), "it can roll back");
 }
 
+#[test]
+fn exceeding_the_limit_keeps_earlier_changes_to_a_part_of_the_value() {
+    let mut file = opened(WRITE, "hello");
+    file.write(1, b"a", LIMIT).unwrap();
+    assert_eq!(file.write(1000, b"x", LIMIT), Err(TooLarge));
+    assert_eq!(file.truncate(1001, LIMIT), Err(TooLarge));
+    assert_eq!(file.begin_commit().unwrap().into_changes().apply(b"hello"), b"hallo");
+}
+
 /// `exec 9<>'n-@seq'; read -r name <&9; echo data >&9`: all reads and writes have offset 0.
 #[test]
 fn a_sequential_file_reads_back_its_name_until_something_is_written() {
@@ -207,9 +216,23 @@ fn the_first_commit_of_a_new_file_is_a_whole_value() {
 fn the_first_commit_of_a_new_file_keeps_the_part_that_another_open_file_has_written() {
     let mut file = OpenFile::created(WRITE, SHELL);
     file.write(4, b"tail", LIMIT).unwrap();
+    assert!(file.is_modifying(), "the start may be written on another machine");
     file.other_committed(&value("head", 1), false);
     let Some(Commit::Modify { changes, .. }) = file.begin_commit() else { panic!() };
     assert_eq!(changes.apply(b"head"), b"headtail");
+}
+
+#[test]
+fn a_value_is_unread_until_it_is_read_skipped_or_changed() {
+    let [mut reader, mut skipper, mut writer] =
+        [READ, READ, READ_WRITE].map(|mode| opened(mode, "hello"));
+    assert!([&reader, &skipper, &writer].iter().all(|file| file.unread_value().is_some()));
+    read(&mut reader, 0);
+    skipper.skipped_to_end();
+    writer.write(0, b"J", LIMIT).unwrap();
+    assert_eq!([&reader, &skipper, &writer].map(OpenFile::unread_value), [None; 3]);
+    writer.begin_commit().unwrap();
+    assert_eq!(writer.unread_value(), None, "during the commit");
 }
 
 #[test]

@@ -2,6 +2,8 @@
 
 use znodefs::{CreateMode, OpCode};
 
+use znodefs::recipe::LockMode;
+
 use super::*;
 use crate::tree::own_znode::OwnZnode;
 
@@ -218,5 +220,50 @@ async fn an_unreadable_znode_ends_with_its_file_but_another_clients_does_not() {
         mount.tree.set_acl("/f", "world:anyone:w");
         mount.close(handle).await.unwrap();
         assert_eq!(mount.tree.stat("/f").is_none(), is_ours);
+    }
+}
+
+#[tokio::test]
+async fn the_file_of_a_lost_lock_is_usable_after_the_unlock() {
+    let mount = Mount::new();
+    let file @ (key, handle) = locks::open(&mount).await;
+    locks::lock(&mount, file, LockMode::Exclusive).await.unwrap();
+    mount.tree.renew_session(SessionId(0x33));
+    assert_eq!(mount.write(handle, 0, "late").await, Err(Errno::ESTALE));
+    mount.call(key.inode, Call::Unlock(key, handle, (0, 9))).await.unwrap();
+    mount.write(handle, 0, "new").await.unwrap();
+    mount.close(handle).await.unwrap();
+    assert_eq!(mount.tree.data("/f").as_deref(), Some("new"));
+}
+
+/// A handle caches its writer's locks by generation. Otherwise a write in the same clock tick as
+/// the one before would miss a new lock, and not be fenced.
+#[tokio::test]
+async fn taking_losing_and_ending_a_lock_each_begin_a_generation() {
+    let mount = Mount::new();
+    let registry = || mount.filesystem.locks.registry();
+    let file = locks::open(&mount).await;
+    let mut generations = vec![registry().generation()];
+    locks::lock(&mount, file, LockMode::Exclusive).await.unwrap();
+    generations.push(registry().generation());
+    let id = registry().of_file_lock(file.0).unwrap().id();
+    registry().lose(id);
+    generations.push(registry().generation());
+    mount.close(file.1).await.unwrap();
+    generations.push(registry().generation());
+    assert!(generations.is_sorted_by(|earlier, later| earlier < later), "{generations:?}");
+}
+
+#[tokio::test]
+async fn only_with_nofence_a_change_continues_after_the_session_of_its_lock() {
+    for fence in [true, false] {
+        let (mount, thread) = (Mount::with(|options| options.fence = fence), std::process::id());
+        let (fs, holder) = (&mount.filesystem, Caller { thread, ..ROOT_USER });
+        fs.mkdir(holder, ROOT, format!("lock@pid={thread}").as_ref(), 0o755).await.unwrap();
+        let change = async {
+            mount.tree.renew_session(SessionId(0x33));
+            fs.tree.check_binding().await
+        };
+        assert_eq!(fs.locks.guard(thread, None, change).await.is_ok(), !fence);
     }
 }

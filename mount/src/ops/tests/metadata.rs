@@ -147,3 +147,14 @@ async fn posix_acls_and_selinux_labels_are_reported_as_unsupported() {
     assert_eq!(get("security.selinux"), Some(Err(Errno::ENOTSUP)));
     assert_eq!(get("security.capability"), Some(Err(Errno::ENODATA)));
 }
+
+/// The kernel caches one `st_size` for all processes, and must not do so while they differ.
+#[tokio::test]
+async fn a_reader_has_its_own_length_only_if_the_znode_has_another() {
+    let mount = Mount::new();
+    mount.tree.create("/f", Some("old"));
+    mount.open("/f", libc::O_RDONLY).await.unwrap();
+    let inode = mount.inode("/f").await;
+    let has_own = [2, 3, 4].map(|length| mount.filesystem.files.has_own_length(inode, length));
+    assert_eq!(has_own, [true, false, true]);
+}
