@@ -87,6 +87,8 @@ fn a_job_in_the_background_does_not_delay_the_commit_of_its_script() {
 fn a_redirection_outlasts_a_take_over() {
     let server = Znoded::start();
     let mut mount = server.mount(&[]);
+    // The redirection must not get the first handle, which a wrong number could hit by chance.
+    mount.sh(": > other").ok();
     let script = "{ echo a; echo begun >&2; until [ -e go ]; do sleep 0.05; done
         echo warning >&2; echo b; } > f";
     let mut job = Background::start(&mount, script);
