@@ -83,7 +83,7 @@ async fn the_removal_of_the_data_of_a_directory_spares_new_data() {
 
 #[tokio::test]
 async fn a_deletion_removes_the_inode_that_a_late_answer_brings_but_not_a_later_znode() {
-    for (is_successor, expected) in [(false, Ok(())), (true, Err(Errno::EBUSY))] {
+    for (is_recreated, expected) in [(false, Ok(())), (true, Err(Errno::EBUSY))] {
         let (mount, filesystem) = announcing().await;
         let parent = mount.inode("/d").await;
         let answer = filesystem.tree.fetch("/d/file", None).await.unwrap().unwrap();
@@ -92,14 +92,14 @@ async fn a_deletion_removes_the_inode_that_a_late_answer_brings_but_not_a_later_
         let program = async move {
             let fs = &mount.filesystem;
             let dentry = Dentry::new(parent, "file");
-            if is_successor {
+            if is_recreated {
                 mount.create("/d/file", libc::O_WRONLY | libc::O_EXCL).await.unwrap();
             } else {
                 fs.cache.lock().add_lookup(dentry, Shape::File, "/d/file", answer);
             }
             let mut view = fs.cache.lock();
             assert_eq!(fs.replayer.intents().remove(&mut view, dentry), expected);
-            assert_eq!(view.inodes().find(parent, "file").is_some(), is_successor);
+            assert_eq!(view.inodes().find(parent, "file").is_some(), is_recreated);
         };
         let program = Mutex::new(Some(Box::pin(program) as Waiting<()>));
         let kernel = Recorder { program, replayed: Mutex::default() };
