@@ -1,6 +1,8 @@
 //! What the file system needs from its machine: clocks, a kernel that invalidates cached data, and
 //! a way to replay remote changes on the mountpoint. The simulator implements them too.
 
+pub(crate) mod system;
+
 use std::io;
 use std::pin::Pin;
 use std::time::{Duration, SystemTime};

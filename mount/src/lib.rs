@@ -27,7 +27,6 @@ mod naming;
 mod ops;
 mod options;
 mod process;
-mod system;
 mod tree;
 
 pub use fuse::session::{ClientService, EventStream, RootEvents};

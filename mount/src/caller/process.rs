@@ -21,7 +21,7 @@ use super::system_call::{
 use super::{Caller, exists, inode_of, is_thread_of, number_of, numbers_in};
 use super::{mounts, stat_of, status_of, warn_invisible};
 use crate::kernel::Waiting;
-use crate::system::{Descriptor, pidfd_open};
+use crate::kernel::system::{Descriptor, pidfd_open};
 
 /// The maximum number of ancestors. PIDs that are reused during the search could form a cycle.
 const DEPTH_MAX: usize = 256;

@@ -19,10 +19,10 @@ use super::{FuseSession, Served};
 use crate::formats::Extensions;
 use crate::formats::v1::SavedMount;
 use crate::inotify::supervisor::ReplayHelper;
+use crate::kernel::system::SystemTimer;
 use crate::ops::Filesystem;
 use crate::ops::saved::InheritedLocks;
 use crate::options::MountOptions;
-use crate::system::SystemTimer;
 
 impl SavedMount {
     /// Returns a clock that continues the predecessor's.

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::caller::mounts::{MountEntry, foreign_mounts_of, mounts_of};
 use crate::kernel::Timer;
-use crate::system::{SystemTimer, statx};
+use crate::kernel::system::{SystemTimer, statx};
 
 /// A magic `f_files` that statfs(2) returns only to the mount's own helper, which recognizes its
 /// file system by it. The device number is not enough, since the kernel reuses it after an unmount.

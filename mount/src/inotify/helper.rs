@@ -24,8 +24,8 @@ use super::WORKERS;
 use super::entrances::Entrances;
 use crate::caller::mounts::detach_unless_automounted;
 use crate::caller::own_descriptor_path;
+use crate::kernel::system::{Role, receive, send};
 use crate::kernel::{ReplayAction, ReplayCommand};
-use crate::system::{Role, receive, send};
 
 pub(super) const ROLE: Role = Role(c"znode-replay");
 

@@ -17,9 +17,9 @@ use tokio::sync::oneshot;
 
 use super::WORKERS;
 use super::helper::{HEARTBEAT_INTERVAL, Order, ROLE};
+use crate::kernel::system::{receive, send};
 use crate::kernel::{ReplayAction, ReplayCommand, ReplayError};
 use crate::naming;
-use crate::system::{receive, send};
 
 /// The time to wait before restarting the helper.
 const RESTART_PAUSE: Duration = Duration::from_millis(100);

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use crate::formats::Convert;
 use crate::formats::v1::{self, StoredLock};
+use crate::kernel::system::{receive, send};
 use crate::locks::Locks;
 use crate::locks::registry::{FenceStore, Lock, LockId};
-use crate::system::{receive, send};
 
 /// The format version, with which each fence file begins.
 const FORMAT: u32 = 1;

@@ -33,7 +33,7 @@ use super::cli::Access;
 use super::daemon::start_logging;
 use super::kernel_mount::{self, MountIdentity, MountRequest};
 use crate::caller::mounts::{detach_unless_automounted, mounts_at};
-use crate::system::{Role, pidfd_open, receive, send};
+use crate::kernel::system::{Role, pidfd_open, receive, send};
 use watchdog::Watchdog;
 
 pub(crate) const ROLE: Role = Role(c"znode-guard");

@@ -24,7 +24,7 @@ use nix::unistd::{getegid, geteuid};
 
 use super::cli::Access;
 use crate::caller::mounts::mounts_of;
-use crate::system::statx;
+use crate::kernel::system::statx;
 
 pub(crate) const FUSE_DEVICE: &str = "/dev/fuse";
 

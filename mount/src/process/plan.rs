@@ -17,11 +17,11 @@ use znodefs::wire::role;
 
 use super::cli::{Access, Invocation, MountSource};
 use crate::caller::mounts::MountEntry;
+use crate::kernel::system::SystemTimer;
 use crate::ops::Filesystem;
 use crate::options::MountOptions;
 use crate::process::kernel_mount::{MountIdentity, MountRequest};
 use crate::process::mountpoint::{self, MountpointError};
-use crate::system::SystemTimer;
 use crate::tree::Service;
 
 /// A mount whose local prerequisites are met.

@@ -32,7 +32,7 @@ use crate::caller::{Caller, Capability};
 use crate::fuse::session::{ClientService, EventStream};
 use crate::fuse::{Served, Watching, serve_filesystem};
 use crate::inotify::supervisor::ReplayHelper;
-use crate::system::SystemTimer;
+use crate::kernel::system::SystemTimer;
 
 /// The number of unmount attempts, and the time between them, before a busy mount is detached.
 const UNMOUNT_TRIES: u32 = 8;

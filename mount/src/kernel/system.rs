@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::kernel::{Timer, Waiting};
+use super::{Timer, Waiting};
 
 pub(crate) struct SystemTimer {
     started: Instant,
