@@ -27,6 +27,7 @@ use znodefs::{Acl, CreateMode, OpCode, SessionId};
 
 use crate::fuse::call::{Answer, Call};
 use crate::harness::*;
+use crate::kernel::paused::PausedTimer;
 use crate::options::MountOptions;
 use crate::tree::in_memory::{OURS, TestTree};
 
@@ -41,6 +42,11 @@ const STRANGER: Caller = Caller { uid: 4711, gid: 4711, thread: 0 };
 
 fn mode(mode: u32) -> AttributeChange {
     AttributeChange { mode: Some(mode), ..AttributeChange::default() }
+}
+
+fn filesystem_of(tree: &TestTree, options: &MountOptions) -> Arc<Filesystem> {
+    let clock = Arc::new(PausedTimer::default());
+    Arc::new(Filesystem::with_clock(Arc::new(tree.clone()), options, clock))
 }
 
 impl Mount {
@@ -60,7 +66,7 @@ impl Mount {
         for (scheme, id) in &options.identities {
             tree.authenticate(scheme, id);
         }
-        let filesystem = Arc::new(Filesystem::new(Arc::new(tree.clone()), &options));
+        let filesystem = filesystem_of(&tree, &options);
         Mount { tree, filesystem }
     }
 

@@ -9,7 +9,7 @@ use super::*;
 
 /// Returns a mount of the same session.
 fn successor(tree: &TestTree, saved: &[u8]) -> Mount {
-    let filesystem = Arc::new(Filesystem::new(Arc::new(tree.clone()), &MountOptions::default()));
+    let filesystem = filesystem_of(tree, &MountOptions::default());
     filesystem.cache.attach(Arc::new(Recorder::default()));
     take_over::load(&filesystem, saved, None);
     Mount { tree: tree.clone(), filesystem }

@@ -120,7 +120,7 @@ async fn markers_are_open_if_the_servers_do_not_know_the_mounts_identity() {
     let tree = TestTree::new();
     let identities = vec![("x509".into(), "CN=web1".into())];
     let options = MountOptions { identities, ..MountOptions::default() };
-    let filesystem = Arc::new(Filesystem::new(Arc::new(tree.clone()), &options));
+    let filesystem = filesystem_of(&tree, &options);
     let mount = Mount { tree, filesystem };
     mount.tree.create("/f", Some("old"));
     mount.write_file("/f", libc::O_TRUNC, "new").await.unwrap();
