@@ -227,7 +227,8 @@ fn a_moved_file_gets_every_acknowledged_write_although_its_name_is_reused(hosts:
         ("mv d/f g", "echo 3 > d/f; rm d/f", "g"),
         ("mv d/f g; echo 2 > d/f", "mv x d/f", "g"),
         ("mv d/f g; echo 2 > d/f", "rm -f d/f", "g"),
-        ("mv d e", "mv -T y d; rm d/f", "e/f"),
+        // GNU's `mv -T` fails if its target vanishes between two of its calls.
+        ("mv d e", r#"python3 -c 'import os; os.rename("y", "d")'; rm d/f"#, "e/f"),
     ];
     for ((on_a, on_b, moved), lags) in rows.into_iter().flat_map(|it| [(it, false), (it, true)]) {
         hosts.on_a("rm -rf row; mkdir -p row/{d,y}; cd row; echo old | tee x y/f > d/f");

@@ -68,7 +68,10 @@ fn mv_copies_an_ephemeral_znode_of_another_session(world: &World) {
 }
 
 fn renames_with_noreplace_never_replace(world: &World) {
-    world.sh("echo one > a; echo two > b; mv --no-clobber a b").ok();
+    world.sh("echo one > a; echo two > b").ok();
+    let ran = world.sh("mv --no-clobber a b");
+    // GNU coreutils 9.4 reports the skip as a failure.
+    assert!(ran.code == 0 || ran.stderr == "mv: not replacing 'b'\n", "{ran:#?}");
     assert_eq!(world.sh("cat a b").ok(), "one\ntwo\n");
 }
 
