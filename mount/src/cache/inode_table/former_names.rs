@@ -110,6 +110,11 @@ impl InodeTable {
     pub(in crate::cache) fn move_along(&mut self, number: u64, rename: &Rename) {
         let Some(inode) = self.inodes.get_mut(&number) else { return };
         let Some(path) = rename.new_path(&inode.path) else { return };
+        // The rename stores the number that all mounts compute, which only the old stat tells. The
+        // kernel may evict the inode before a reply has shown the new ACL.
+        if inode.is_accessed && !self.retired.contains(&number) {
+            self.remembered.keep(inode);
+        }
         inode.znode.stat = Knowledge::stat_after(rename, inode.znode.stat);
         inode.listed = None;
         self.set_path(number, path.into());
