@@ -32,18 +32,22 @@ impl Watcher {
         self.has_ended = reference.path(self.inode).is_none();
         let plain = self.plain.take();
         self.wait(|expected, found| {
-            let is_of_writes = |it: &&Event| ["MODIFY", "CLOSE_WRITE"].contains(&it.0);
-            let lacks_writes = expected.iter().filter(|it| !is_of_writes(it)).eq(found);
-            if step.host == self.host && lacks_writes && plain.ends_with(expected) {
+            if step.host == self.host && has_dropped_dentry(expected, found, &plain) {
                 return Some(Accepted::DroppedName);
             }
             self.excuse(step, reference, expected, found)
         })
     }
 
-    /// Each name that was written or has appeared, and is still there, needs an event.
-    pub fn compare_after_outage(&mut self, reference: &Reference) -> Result<(), String> {
+    /// Each name that was written or has appeared, and is still there, needs an event. `writer` is the
+    /// host whose programs have written during its outage.
+    pub fn compare_after_outage(
+        &mut self,
+        writer: Option<usize>,
+        reference: &Reference,
+    ) -> Result<(), String> {
         self.has_ended = reference.missed[self.host].contains(&self.inode);
+        let plain = self.plain.take();
         self.wait(|expected, found| {
             let is_due = |(kind, name): &&Event| {
                 ["CREATE", "MOVED_TO", "MODIFY"].contains(kind)
@@ -53,7 +57,11 @@ impl Watcher {
             };
             let mut due = expected.iter().filter(is_due);
             let is_told = due.all(|(_, name)| found.iter().any(|it| it.1 == *name));
-            (self.has_ended || is_told).then_some(Accepted::EventsAfterOutage)
+            if self.has_ended || is_told {
+                return Some(Accepted::EventsAfterOutage);
+            }
+            (writer == Some(self.host) && has_dropped_dentry(expected, found, &plain))
+                .then_some(Accepted::DroppedName)
         })
     }
 
@@ -120,4 +128,10 @@ impl Watcher {
             () => return None,
         })
     }
+}
+
+/// Returns whether only the watch with `IN_EXCL_UNLINK` lacks events, and only those of writes.
+fn has_dropped_dentry(expected: &[Event], found: &[Event], plain: &[Event]) -> bool {
+    let is_of_writes = |it: &&Event| ["MODIFY", "CLOSE_WRITE"].contains(&it.0);
+    expected.iter().filter(|it| !is_of_writes(it)).eq(found) && plain.ends_with(expected)
 }

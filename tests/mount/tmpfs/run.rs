@@ -85,7 +85,7 @@ impl Run<'_> {
         if self.fleet.hosts[host].is_cut && step.who != "offline" {
             self.fleet.hosts[host].mend();
             for watcher in self.twins[host].iter_mut().flat_map(|it| &mut it.watchers) {
-                watcher.compare_after_outage(&self.reference).map_err(End::Difference)?;
+                watcher.compare_after_outage(None, &self.reference).map_err(End::Difference)?;
             }
         }
         if step.is("restart") {
@@ -204,7 +204,7 @@ impl Run<'_> {
                 false => host.settle(),
             }
             watchers.iter_mut().try_for_each(|it| match step.is("exit-offline") {
-                true => it.compare_after_outage(&self.reference),
+                true => it.compare_after_outage(Some(step.host), &self.reference),
                 false => it.compare(step, &self.reference),
             })?;
         }
