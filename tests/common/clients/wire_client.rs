@@ -181,6 +181,10 @@ impl WireClient {
 
     fn receive_here(&mut self, request: &Request<'_>) -> std::io::Result<Answer> {
         let (header, record) = self.receive_record()?;
+        // A replica sends these unasked while a request waits for a slow disk.
+        if header.xid == xid::PING && !self.awaited.contains(&xid::PING) {
+            return self.receive_here(request);
+        }
         assert_eq!(Some(header.xid), self.awaited.pop_front(), "answers in request order");
         self.last_zxid = header.zxid;
         let mut decoder = Decoder::new(&record);
