@@ -143,9 +143,13 @@ impl Announcer {
 
     /// Records that programs know of a rename that has set the data of its target.
     pub(crate) fn replacement_replayed(&mut self, znode: &str, zxid: Zxid) {
-        let is_newer = self.announced.child(znode).is_some_and(|known| known.mzxid < zxid);
-        if is_newer && !self.changes.is_overtaken(znode) {
-            self.announced.mark_set(znode, zxid);
+        match self.announced.child(znode) {
+            _ if self.changes.is_overtaken(znode) => {}
+            Some(known) if known.mzxid >= zxid => {}
+            Some(_) => self.announced.mark_set(znode, zxid),
+            // An outage has hidden the target's creation. Watchers know it from `IN_MOVED_TO`, so
+            // a comparison must find its deletion.
+            None => self.announced.mark_announced(znode, Child { mzxid: zxid, ..Child::default() }),
         }
     }
 

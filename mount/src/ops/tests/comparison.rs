@@ -669,3 +669,14 @@ async fn an_early_mount_reports_the_entries_that_it_has_surveyed_before_its_watc
     filesystem.cache.lock().begin_late(mount.tree.state());
     assert_eq!(found(filesystem).await, ["/d"]);
 }
+
+/// The creation of `new` and its deletion are lost in two outages, but not `mv t new` in between.
+#[tokio::test]
+async fn the_deletion_of_a_file_that_watchers_know_only_from_a_rename_is_found() {
+    let (mount, filesystem) = announcing().await;
+    mount.tree.create("/d/new", Some("1"));
+    filesystem.cache.announcer().replacement_replayed("/d/new", mount.tree.last_zxid());
+    miss(&mount, &filesystem);
+    mount.tree.delete("/d/new");
+    assert_eq!(found(&filesystem).await, ["/d/new"]);
+}
