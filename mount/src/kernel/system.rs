@@ -17,6 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Timer, Waiting};
+use crate::formats::encode;
 
 pub(crate) struct SystemTimer {
     started: Instant,
@@ -123,8 +124,7 @@ impl Role {
 
 /// Sends a message between the mount process and a [`Role`].
 pub(crate) fn send(pipe: &mut impl Write, message: impl Serialize) -> io::Result<()> {
-    let bytes = bincode::serde::encode_to_vec(message, bincode::config::standard());
-    pipe.write_all(&bytes.map_err(io::Error::other)?)?;
+    pipe.write_all(&encode(message)?)?;
     pipe.flush()
 }
 
