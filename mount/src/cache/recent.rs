@@ -28,7 +28,7 @@ pub(crate) enum Act {
     /// event came between. A wrong guess costs a request, or gives an ACL that is 5 ms old.
     LookedUp,
     /// The result of an `OPEN` also answers the fstat(2) after it. A wrong guess gives an ACL that
-    /// is no older than cached attributes may be.
+    /// is at most as old as cached attributes.
     Opened,
     /// The thread has created an entry in this directory and will probably create more, so its
     /// `LOOKUP` of a name that no watch event has reported needs no request. A wrong guess costs a

@@ -93,8 +93,7 @@ impl ReplyCache {
     /// cached. Returns `None` if the znode had other changes too, or no echo came.
     pub(crate) fn after_own(&mut self, asked: Moment, znode: &str) -> Option<Moment> {
         if !self.has_changed(asked, znode) {
-            // There is no echo for a znode that the mount may not read, so invalidate its directory
-            // here.
+            // A znode that the mount may not read causes no echo, so invalidate its directory here.
             self.journal.written(znode);
             self.metadata.forget(znode);
             self.metadata.outdate(path::parent(znode).unwrap_or(znode));

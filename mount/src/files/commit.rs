@@ -316,7 +316,7 @@ impl Committer {
         let keeps = matches!(recipient, ErrorRecipient::Writer | ErrorRecipient::Both)
             || failure.errno() == Errno::ETIMEDOUT;
         let changes = pending.into_changes();
-        // `exec 9> lock` buffers only a truncation. Dropping that is no loss of data once the lock
+        // `exec 9> lock` buffers only a truncation. Dropping it loses no data once the lock
         // or the file is gone.
         let is_void = !changes.has_data() && failure.errno() == Errno::ESTALE;
         if !keeps && !is_void && stage != CommitKind::Completion {

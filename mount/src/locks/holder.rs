@@ -30,8 +30,8 @@ pub(crate) enum Holder {
 /// The result of [`Holder::find`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
-    /// How many generations the holder is above the caller: 0 for the caller itself, `None` if it
-    /// is no ancestor.
+    /// How many generations the holder is above the caller: 0 for the caller itself, `None` if
+    /// the holder is not one of its ancestors.
     pub distance: Option<usize>,
     /// The holder, once it is certain. A lost lock then ends with that process instead of passing
     /// to an ancestor.
