@@ -1,6 +1,6 @@
-//! Runs the [sweeps]. Each evicts unused entries from the server's watch filter, then from the
-//! cached replies, then from the kernel. In this order, all three keep what programs have used
-//! since the last sweep.
+//! Runs the [sweeps](crate::cache::view::sweeps). Each evicts unused entries from the server's
+//! watch filter, then from the cached replies, then from the kernel. In this order, all three keep
+//! what programs have used since the last sweep.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
