@@ -19,6 +19,12 @@ use crate::options::limit::Limit;
 const PAUSE: Duration = Duration::from_millis(100);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
+/// The number of inodes after which pruning waits for their FORGETs, and its polling interval.
+/// While FORGETs are queued, the kernel sends up to 16 batches of them, of any size, before the next
+/// call (`fuse_dev_do_read`). So that queue must run empty often.
+const BACKLOG_MAX: usize = 1024;
+const BACKLOG_PAUSE: Duration = Duration::from_millis(3);
+
 /// How many rounds of subscriptions a sweep waits for when it rebuilds the watch filter.
 const ROUNDS: Limit = Limit::new(3, 1);
 
@@ -68,6 +74,9 @@ async fn sweep(fs: &Filesystem, last: &mut Renewal) {
     let time = fs.cache.lock().budget().time;
     fs.prefetcher.trim(time);
     prune(fs).await;
+    if let Some(kernel) = fs.cache.kernel() {
+        kernel.return_memory().await;
+    }
     drop_changed_directories(fs).await;
 }
 
@@ -143,18 +152,28 @@ pub(super) async fn prune(fs: &Filesystem) {
     }
     let can_prune = kernel.prune(gone).await;
     let mut cursor = None;
+    let mut backlog = 0;
     let mut has_more = can_prune;
     while has_more {
         let inodes = fs.cache.lock().prunable(&mut cursor);
+        backlog += inodes.len();
         has_more = kernel.prune(inodes).await && cursor.is_some();
+        if backlog >= BACKLOG_MAX {
+            wait_for_forgets(fs, BACKLOG_PAUSE).await;
+            backlog = 0;
+        }
     }
-    // FORGETs arrive asynchronously. Wait until the inode table stops shrinking.
+    wait_for_forgets(fs, POLL_PAUSE).await;
+    fs.cache.lock().sweeper().end_pruning(can_prune);
+}
+
+/// Waits until the inode table has not shrunk during one `pause`. FORGETs arrive asynchronously, and
+/// none comes for an inode that is in use.
+async fn wait_for_forgets(fs: &Filesystem, pause: Duration) {
     let count = || fs.cache.inodes().len();
     let mut before = usize::MAX;
     while count() < before {
         before = count();
-        fs.tree.sleep(POLL_PAUSE).await;
+        fs.tree.sleep(pause).await;
     }
-    fs.cache.lock().sweeper().end_pruning(can_prune);
-    kernel.return_memory().await;
 }

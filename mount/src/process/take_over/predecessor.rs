@@ -160,8 +160,8 @@ async fn quiesce(
     wake_mount: &(dyn Fn() + Sync),
 ) -> Result<impl Send + use<>> {
     let ServingMount { served, client, .. } = mount;
-    let started = Instant::now();
     let inodes = served.prune_for_take_over().await;
+    let started = Instant::now();
     ensure!(
         INODE_TIME * u32::try_from(inodes).unwrap_or(u32::MAX) <= silence_max(client),
         "the kernel holds {inodes} of its inodes, too many to hand over within the session timeout \
