@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::Errno;
-use futures_util::FutureExt;
 use znodefs::client::Operations;
 
 use super::call::{Answer, Call, Space};
@@ -107,18 +106,14 @@ impl Router {
                 }
             }
             let mut attempt = pin!(request.attempt());
-            // Most attempts end without waiting, and need not register for a recall or a signal.
-            let (answer, may_retry) = match attempt.as_mut().now_or_never() {
-                Some(outcome) => outcome,
-                None => tokio::select! {
-                    biased;
-                    () = &mut recalled, if has_reply => break None,
-                    outcome = &mut attempt => outcome,
-                    errno = request.attempt_interrupted(), if has_reply => {
-                        interrupt(errno);
-                        attempt.await
-                    }
-                },
+            let (answer, may_retry) = tokio::select! {
+                biased;
+                () = &mut recalled, if has_reply => break None,
+                outcome = &mut attempt => outcome,
+                errno = request.attempt_interrupted(), if has_reply => {
+                    interrupt(errno);
+                    attempt.await
+                }
             };
             if !may_retry || reply.is_none() && request.close.is_none() {
                 break Some(answer);
