@@ -12,6 +12,7 @@ pub(crate) mod program;
 pub(crate) mod signals;
 mod system_call;
 
+use std::fs::File;
 use std::io::Read;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{LazyLock, Once};
@@ -152,37 +153,40 @@ impl Caller {
     /// Returns whether a shell may have redirected output of the caller to this inode: one of the
     /// descriptors 0 to 9 has it open only for writing.
     pub fn is_redirected_to(&self, inode: u64) -> bool {
-        (0..10).filter_map(|number| read_proc(self.thread, &format!("fdinfo/{number}"))).any(
-            |text| {
-                let access =
-                    number_of(&text, "flags:", 8).map(|flags| flags as i32 & libc::O_ACCMODE);
-                inode_of(&text) == Some(inode) && access == Some(libc::O_WRONLY)
-            },
-        )
+        (0..10).filter_map(|number| read_fdinfo(self.thread, number)).any(|text| {
+            let access = number_of(&text, "flags:", 8).map(|flags| flags as i32 & libc::O_ACCMODE);
+            inode_of(&text) == Some(inode) && access == Some(libc::O_WRONLY)
+        })
     }
 }
 
-/// Reads a file in `/proc/TID`. The name of the thread in it may be invalid UTF-8, since the kernel
-/// cuts it after 15 bytes.
-fn read_proc(thread: u32, name: &str) -> Option<String> {
+/// Opens a file in `/proc/TID`.
+fn open_proc(thread: u32, name: &str) -> Option<File> {
     /// Whether `/proc` belongs to our PID namespace. After `unshare --pid`, the PIDs in `/proc` are
     /// still those of the outer namespace.
     static IS_OURS: LazyLock<bool> = LazyLock::new(|| {
         let own = std::fs::read_link("/proc/self").unwrap_or_default();
         own.as_os_str() == &*std::process::id().to_string()
     });
-    let read = || {
-        // Files in `/proc` report no size, so a buffer that grows from nothing takes six reads.
-        let mut bytes = Vec::with_capacity(4096);
-        std::fs::File::open(format!("/proc/{thread}/{name}"))?
-            // Without `take`, `read_to_end` would make system calls for the size and the position
-            // first.
-            .take(u64::MAX)
-            .read_to_end(&mut bytes)
-            .map(|_| bytes)
-    };
-    let bytes = (thread != 0 && *IS_OURS).then(read)?.ok()?;
+    (thread != 0 && *IS_OURS).then(|| File::open(format!("/proc/{thread}/{name}")))?.ok()
+}
+
+/// Reads a file in `/proc/TID`. The name of the thread in it may be invalid UTF-8, since the kernel
+/// cuts it after 15 bytes.
+fn read_proc(thread: u32, name: &str) -> Option<String> {
+    // Files in `/proc` report no size, so a buffer that grows from nothing takes six reads.
+    let mut bytes = Vec::with_capacity(4096);
+    // Without `take`, `read_to_end` would make system calls for the size and the position first.
+    open_proc(thread, name)?.take(u64::MAX).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Reads the start of a descriptor's proc_pid_fdinfo(5) with one read(2). It has the four fields of
+/// all file types: `pos`, `flags`, `mnt_id` and `ino`.
+fn read_fdinfo(thread: u32, descriptor: u32) -> Option<String> {
+    let mut bytes = [0; 128];
+    let length = open_proc(thread, &format!("fdinfo/{descriptor}"))?.read(&mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes[..length]).into_owned())
 }
 
 fn stat_of(thread: u32) -> Option<Stat> {

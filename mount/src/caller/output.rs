@@ -4,7 +4,7 @@
 use procfs_core::process::StatFlags;
 
 use super::processes::{Opening, TICK};
-use super::{Caller, inode_of, number_of, numbers_in, read_proc, stat_of, threads_of};
+use super::{Caller, inode_of, number_of, numbers_in, read_fdinfo, read_proc, stat_of, threads_of};
 
 /// Standard output and standard error.
 const OUTPUTS: [u32; 2] = [1, 2];
@@ -26,7 +26,7 @@ pub(crate) struct WrittenFile {
 impl WrittenFile {
     /// Returns the flags of a thread's descriptor if it may be this file.
     fn flags_of(self, thread: u32, descriptor: u32) -> Option<i32> {
-        let text = read_proc(thread, &format!("fdinfo/{descriptor}"))?;
+        let text = read_fdinfo(thread, descriptor)?;
         let flags = number_of(&text, "flags:", 8)? as i32;
         let matches = inode_of(&text)? == self.opening.inode
             && flags & libc::O_ACCMODE != libc::O_RDONLY
