@@ -18,12 +18,13 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use znodefs_tests::{Mount, Server, WireClient, Znoded, binary};
 
-use workloads::{Sizes, Tree, WORKLOADS, Workload};
+use workloads::{Sizes, Tree, WORKLOADS, WRITES, Workload};
 
 const USAGE: &str = "usage: scripts/bench mount [OPTION...] [ZNODE-MOUNT...]
   --full        50,000 files, 100,000 to search and 3,000 levels of directories, where costs that
                 grow show
   --reads       only grep -r and listings
+  --writes      only rewrites of a file, in place and by rename
   --take-over   only the pause of a take-over
   --walk        only a walk over a large tree, and what it leaves behind. With
                 --znodes=100000,1000000 --cache-time=24 (seconds; a mount's default is 240)
@@ -84,13 +85,10 @@ pub fn run() -> Result<()> {
         arguments.iter().map(String::as_str).partition(|argument| argument.starts_with('-'));
     let mut trips = round_trips::Options::default();
     let mut walk = walk::Options::default();
-    let modes = ["--full", "--reads", "--take-over", "--round-trips", "--walk"];
+    let modes = ["--full", "--reads", "--writes", "--take-over", "--round-trips", "--walk"];
     if flags.iter().any(|it| !modes.contains(it) && trips.set(it).or(walk.set(it)).is_none()) {
         eprintln!("{USAGE}");
         std::process::exit(2);
-    }
-    if flags.contains(&"--take-over") {
-        return take_over::measure();
     }
     if flags.contains(&"--walk") {
         return walk::measure(&walk);
@@ -102,12 +100,20 @@ pub fn run() -> Result<()> {
     };
     let others = others.into_iter().map(PathBuf::from);
     let programs: Vec<_> = std::iter::once(binary("znode-mount")).chain(others).collect();
+    if flags.contains(&"--take-over") {
+        return take_over::measure(&programs);
+    }
     if flags.contains(&"--round-trips") {
         return round_trips::measure(&programs, &trips);
     }
     let server = Znoded::start();
     workloads::create_searched(&mut WireClient::connect(&server.address()), UNREAD, sizes.searched);
-    let is_wanted = |work: &Workload| work.tree != Tree::Own || !flags.contains(&"--reads");
+    let [only_reads, only_writes] = ["--reads", "--writes"].map(|mode| flags.contains(&mode));
+    let is_wanted = |work: &Workload| match work.tree {
+        Tree::Own if only_writes => WRITES.contains(&work.name),
+        Tree::Own => !only_reads,
+        Tree::Unread | Tree::Read => only_reads || !only_writes,
+    };
     let mut subjects = subjects(&server.address(), programs.iter().cloned())?;
     let source = workloads::source_files()?;
     for round in 1..=sizes.rounds {
@@ -128,10 +134,10 @@ pub fn run() -> Result<()> {
     chart::draw(&directory.join("mount.svg"), &subjects)?;
     println!("\nall samples: {0}/mount.csv, chart: {0}/mount.svg", directory.display());
     drop(subjects);
-    if flags.contains(&"--reads") {
+    if only_reads || only_writes {
         return Ok(());
     }
-    take_over::measure()?;
+    take_over::measure(&programs)?;
     walk::measure(&walk)?;
     round_trips::measure(&programs, &trips)
 }

@@ -1,6 +1,6 @@
 //! The longest pause that a program sees while its mount is taken over.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const ROUNDS: usize = 7;
 /// How long a successor gets for the work that follows its start.
 const AFTERMATH: Duration = Duration::from_secs(1);
 
-pub fn measure() -> Result<()> {
+pub fn measure(programs: &[PathBuf]) -> Result<()> {
     println!(
         "\nThe longest call during a take-over in ms: median and maximum of {ROUNDS} rounds.\n"
     );
@@ -23,21 +23,27 @@ pub fn measure() -> Result<()> {
         let server = Znoded::start();
         let source = server.address();
         workloads::create_searched(&mut WireClient::connect(&source), "/held", files);
-        let mut mount = Mount::of(&source, &[]);
-        let file = mount.join("file");
-        std::fs::write(&file, "value")?;
-        let mut pauses = Vec::new();
+        let start = |program| (Mount::by_program(program, &[&source]), Vec::new());
+        let mut mounts: Vec<_> = programs.iter().map(PathBuf::as_path).map(start).collect();
         for _ in 0..ROUNDS {
-            // A successor makes the kernel look names up again.
-            mount.shell().time_limit(Duration::from_secs(600)).sh("du --summarize held").ok();
-            pauses.push(longest_call(&file, || {
-                mount.take_over(&[&source]);
-                pause(AFTERMATH);
-            })?);
+            for (program, (mount, pauses)) in programs.iter().zip(&mut mounts) {
+                let file = mount.join("file");
+                std::fs::write(&file, "value")?;
+                // A successor makes the kernel look names up again.
+                mount.shell().time_limit(Duration::from_secs(600)).sh("du --summarize held").ok();
+                pauses.push(longest_call(&file, || {
+                    mount.take_over_by(program, &[&source]);
+                    pause(AFTERMATH);
+                })?);
+            }
         }
-        pauses.sort_unstable();
-        let [median, longest] = [ROUNDS / 2, ROUNDS - 1].map(|at| pauses[at].as_secs_f64() * 1e3);
-        println!("{:<32}{median:>9.1}{longest:>9.1}", format!("{files} inodes"));
+        for (program, (_, pauses)) in programs.iter().zip(&mut mounts) {
+            pauses.sort_unstable();
+            let [median, longest] =
+                [ROUNDS / 2, ROUNDS - 1].map(|at| pauses[at].as_secs_f64() * 1e3);
+            let row = format!("{files} inodes");
+            println!("{row:<32}{median:>9.1}{longest:>9.1}  {}", program.display());
+        }
     }
     Ok(())
 }

@@ -68,6 +68,9 @@ const COPIED: usize = 1000;
 const BARE_LOCK: &str =
     r#"until mkdir "$0@eph" 2>/dev/null; do sleep 0.1; done; (exec "$@"); exec rmdir "$0@eph""#;
 
+/// The workloads that `--writes` selects.
+pub const WRITES: [&str; 3] = ["rewrites of a file", "files published by rename", "echo v > f"];
+
 pub const WORKLOADS: &[Workload] = &[
     Workload {
         name: "open, read, close",
@@ -127,6 +130,22 @@ pub const WORKLOADS: &[Workload] = &[
             })
         },
         by_client: None,
+    },
+    Workload {
+        name: "echo v > f",
+        needs_tree: false,
+        count: |_| 500,
+        tree: Tree::Own,
+        prepare: |root, _| Ok(fs::write(root.join("echoed"), DATA)?),
+        act: |root, count, _| {
+            let script = format!(r#"for _ in {{1..{count}}}; do echo v > "$0"; done"#);
+            run("bash", &["-ec", &script], &root.join("echoed"))
+        },
+        by_client: Some(|client, count| {
+            for _ in 0..count {
+                client.set("/client", Some(b"v\n"));
+            }
+        }),
     },
     Workload {
         name: "mkdir and rmdir",
