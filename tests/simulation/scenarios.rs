@@ -106,6 +106,56 @@ fn a_restart_without_the_configuration_file_finds_the_members_in_the_log() {
     assert!(Zxid::ZERO < committed && committed < applied, "{committed}, applied {applied}");
 }
 
+/// Restarts two of three members, which resume a session without a transaction.
+fn world_in_an_election() -> World {
+    let mut plan = quiet_plan();
+    (plan.tick_ms, plan.holding_nodes, plan.read_only_nodes, plan.has_groups) = (500, 0, 0, false);
+    plan.latency = Latency { min_us: 50, max_us: 500, spike_one_in: 0 };
+    let mut world = World::new(plan, Log::new(Detail::Nothing));
+    world.run_until(3_000_000);
+    while !world.clients[0].is_established() {
+        step(&mut world);
+    }
+    (0..3).for_each(|node| world.end_process(node, false));
+    (0..2).for_each(|node| world.start(node));
+    world
+}
+
+fn step(world: &mut World) {
+    world.run_until(world.agenda.next_at().expect("an event"));
+    assert_eq!(world.violation, None);
+}
+
+#[test]
+fn a_leader_may_resume_a_session_in_the_turn_in_which_it_gains_and_loses_its_quorum() {
+    let mut undisturbed = world_in_an_election();
+    while undisturbed.leader().is_none() {
+        step(&mut undisturbed);
+    }
+    let (leader, serves_at) = (undisturbed.leader().unwrap(), undisturbed.agenda.now());
+    let turn_at = serves_at + 100_000;
+
+    let mut world = world_in_an_election();
+    world.run_until(serves_at - 1);
+    world.nodes[leader].process.as_mut().unwrap().busy_until = turn_at;
+    world.drop_link(0);
+    world.connect_client_to(0, leader);
+    world.look_at_waiting_clients(leader);
+    world.run_until(serves_at + 10_000);
+    let follower = 1 - leader;
+    for (connection, _) in world.network.connections_of(follower, world.life_of(follower)) {
+        world.close(follower, connection);
+    }
+    world.run_until(turn_at);
+
+    assert!(!serves(&world, leader));
+    let connection = world.clients[0].link.as_ref().unwrap().number;
+    let served = &world.nodes[leader].process.as_ref().unwrap().clients[&connection];
+    assert!(served.client.unsent_bytes() > 0, "it has answered while it served");
+    world.run_until(turn_at + 10_000);
+    assert_eq!(world.violation, None);
+}
+
 /// Asks an ensemble of nodes 0 to 2 for new voters. Each node receives nothing (0), the
 /// reconfiguration (1), or also later transactions (2). Then all nodes lose their power, and all
 /// but the leader, node 2, start again. Returns whether they serve clients.

@@ -235,6 +235,8 @@ impl World {
         self.nodes[node].adopted = epoch;
         let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
         (process.serving, process.leads) = (true, leader == node);
+        // It may answer a client and lose its leader again before this turn ends.
+        process.clients.values_mut().for_each(|served| served.sendable = None);
         let exact_from = process.exact_from;
         let delivered = self.invariants.order.delivered_at(node);
         if exact_from > delivered && exact_from != Zxid(i64::MAX) {
