@@ -139,6 +139,13 @@ pub trait Disk: Send + Sync + 'static {
     /// Makes all creations, renames and removals durable.
     fn sync_dir(&self) -> Result<(), DiskError>;
 
+    /// Runs two independent tasks that wait for this disk, concurrently if possible. Returns when
+    /// both are done.
+    fn overlap(&self, one: &mut (dyn FnMut() + Send), other: &mut dyn FnMut()) {
+        one();
+        other();
+    }
+
     /// Returns the number of completed syncs, of files and of the directory.
     fn sync_count(&self) -> u64;
 

@@ -11,21 +11,23 @@ pub(crate) mod format;
 pub(crate) mod index;
 pub(crate) mod last_record;
 pub(crate) mod location;
+pub(crate) mod next_segment;
 pub(crate) mod reader;
 mod recovery;
 pub(crate) mod thread;
 
-use std::path::PathBuf;
+use std::io;
 use std::sync::Arc;
 
 use tracing::warn;
 use znodefs::Zxid;
 
-use super::disk::{Disk, DiskError, DiskFile, remove_if_exists};
+use super::disk::{Disk, DiskError, DiskFile, DiskOperation, remove_if_exists};
 use super::file_header::{EnsembleId, FileHeader, FileKind, HEADER_LENGTH};
 use error::LogError;
 use format::{PAYLOAD_LENGTH_MAX, RecordKind, RecordReader, Salt, may_follow, push_record};
 use index::{LogIndex, Segment, segment_name};
+use next_segment::NEXT_SEGMENT_NAME;
 use reader::LogReader;
 
 /// Allocation unit on a nearly full disk, in bytes.
@@ -44,7 +46,8 @@ pub struct TxnLogOptions {
     pub ensemble_id: EnsembleId,
     /// Generation of the history (see `storage`); segments of older generations are obsolete.
     pub generation: u64,
-    /// Preallocated length of a segment in bytes (`preAllocSize`).
+    /// Preallocated length of a segment in bytes (`preAllocSize`). It ends with the batch that
+    /// fills it.
     pub preallocate: u64,
     /// Number of bytes to write as zeros after the records, so that `fdatasync` rarely has to
     /// update the file's block map.
@@ -73,6 +76,8 @@ pub struct TxnLog {
     salt: Salt,
     index: LogIndex,
     active: Option<ActiveSegment>,
+    /// The header of the prepared [`next_segment`]. A truncation or reset outdates it.
+    prepared: Option<FileHeader>,
     /// Records of the next batch, not sealed yet.
     pending: Vec<u8>,
     /// The first transaction in `pending`.
@@ -96,6 +101,15 @@ pub(super) struct ActiveSegment {
     pub(super) zeroed: u64,
     /// Whether the segment contains a transaction.
     pub(super) has_records: bool,
+    /// Whether the next batch is its last, even if there is space for more.
+    pub(super) is_ending: bool,
+}
+
+impl ActiveSegment {
+    fn new(file: Box<dyn DiskFile>, name: String, end: u64, allocated: u64) -> ActiveSegment {
+        let has_records = end > HEADER_LENGTH as u64;
+        ActiveSegment { file, name, end, allocated, zeroed: end, has_records, is_ending: false }
+    }
 }
 
 impl TxnLog {
@@ -123,6 +137,7 @@ impl TxnLog {
             options,
             index: found.index,
             active: found.active,
+            prepared: None,
             pending: Vec::new(),
             pending_first: None,
             last,
@@ -203,8 +218,8 @@ impl TxnLog {
         self.check_usable()?;
         let Some(first) = self.pending_first else { return Ok(self.last) };
         self.guarded(|log| {
-            log.reserve_space(first)?;
-            log.write_pending()
+            let new = log.reserve_space(first)?;
+            log.write_pending(new)
         })?;
         self.index.with(|index| index.last = self.last);
         self.pending_first = None;
@@ -222,8 +237,15 @@ impl TxnLog {
         self.last = self.durable_zxid();
     }
 
-    /// Lets the pending or next batch start a new segment. Called for each snapshot, so that old
-    /// segments can be purged.
+    /// Lets the pending or next batch be the last of its segment. Called for each snapshot, so that
+    /// old segments can be purged.
+    pub(crate) fn roll_after_batch(&mut self) {
+        if let Some(active) = &mut self.active {
+            active.is_ending |= active.has_records && !self.is_stretched;
+        }
+    }
+
+    /// Lets the pending or next batch start a new segment. That batch waits for the header's sync.
     pub fn roll(&mut self) -> Result<(), LogError> {
         self.check_usable()?;
         if !self.is_stretched {
@@ -277,6 +299,8 @@ impl TxnLog {
     pub fn close(mut self) -> Result<(), LogError> {
         self.check_usable()?;
         assert!(self.pending.is_empty(), "the pending batch is not empty");
+        // If this fails, the next start removes the file.
+        let _ = next_segment::discard(&*self.disk);
         let Some(active) = &mut self.active else { return Ok(()) };
         if !active.has_records {
             return Ok(());
@@ -312,30 +336,35 @@ impl TxnLog {
         result
     }
 
-    /// Ensures that the active segment has space for the batch, whose first transaction is `first`;
-    /// starts a new segment if necessary.
-    fn reserve_space(&mut self, first: Zxid) -> Result<(), LogError> {
+    /// Returns the header of a segment that follows transaction `previous`.
+    fn header_after(&self, previous: Zxid) -> FileHeader {
+        let header = FileHeader::new(FileKind::Log, self.options.ensemble_id);
+        FileHeader { generation: self.options.generation, zxid: previous, ..header }
+    }
+
+    /// Ensures that the active segment has space for the batch, whose first transaction is `first`.
+    /// Returns the segment if it is new, so that its name is not durable yet.
+    fn reserve_space(&mut self, first: Zxid) -> Result<Option<Segment>, LogError> {
         let needed = self.pending.len() as u64;
-        if let Some(active) = &mut self.active {
-            if !active.has_records {
-                self.rename_empty(first)?;
-                return self.extend(needed);
-            }
-            if active.end + needed <= active.allocated {
-                return Ok(());
-            }
-            let factor = if self.is_stretched { BACKLOG_SEGMENT_FACTOR } else { 1 };
-            if active.end + needed <= self.options.preallocate.saturating_mul(factor) {
-                return self.extend(needed);
-            }
+        let header = self.header_after(self.durable_zxid());
+        let is_prepared = self.prepared.take() == Some(header);
+        if is_prepared {
             self.end_segment();
         }
-        self.start_segment(first, needed)
+        let Some(active) = &self.active else {
+            let segment = Segment { name: segment_name(first), previous: header.zxid };
+            self.start_segment(&segment, is_prepared, needed)?;
+            return Ok(Some(segment));
+        };
+        if !active.has_records {
+            self.rename_empty(first)?;
+        }
+        self.extend(needed)?;
+        Ok(None)
     }
 
     /// Reserves space in the active segment.
     fn extend(&mut self, needed: u64) -> Result<(), LogError> {
-        let path = self.disk.path().to_owned();
         let Some(active) = &mut self.active else { return Ok(()) };
         let end = active.end + needed;
         if end <= active.allocated {
@@ -346,7 +375,7 @@ impl TxnLog {
                 active.allocated = allocated;
                 Ok(())
             }
-            Err(error) => Err(unwritten(error, path, needed)),
+            Err(error) => Err(unwritten(error, &*self.disk, needed)),
         }
     }
 
@@ -359,7 +388,7 @@ impl TxnLog {
         }
         if let Err(error) = self.disk.rename(&active.name, &name) {
             let needed = self.pending.len() as u64;
-            return Err(unwritten(error, self.disk.path().to_owned(), needed));
+            return Err(unwritten(error, &*self.disk, needed));
         }
         self.index.with(|index| {
             if let Some(segment) = index.segments.last_mut() {
@@ -371,40 +400,42 @@ impl TxnLog {
         Ok(self.disk.sync_dir()?)
     }
 
-    /// Creates a segment whose header is durable before the first record.
-    fn start_segment(&mut self, first: Zxid, needed: u64) -> Result<(), LogError> {
-        let previous = self.durable_zxid();
-        let name = segment_name(first);
-        let header = FileHeader {
-            kind: FileKind::Log,
-            flags: 0,
-            ensemble_id: self.options.ensemble_id,
-            generation: self.options.generation,
-            zxid: previous,
+    /// Renames the [`next_segment`] to `segment`, and makes it the active one.
+    fn start_segment(
+        &mut self,
+        segment: &Segment,
+        is_prepared: bool,
+        needed: u64,
+    ) -> Result<(), LogError> {
+        let (disk, name, end) = (&*self.disk, segment.name.clone(), HEADER_LENGTH as u64);
+        // The rename would replace it.
+        if self.index.with(|index| index.segments.iter().any(|other| other.name == name)) {
+            let exists = io::ErrorKind::AlreadyExists.into();
+            return Err(DiskError::new(DiskOperation::Create, disk.path_of(&name), exists).into());
+        }
+        let create = || {
+            if !is_prepared || !disk.exists(NEXT_SEGMENT_NAME)? {
+                let header = self.header_after(segment.previous);
+                next_segment::prepare(disk, &header, self.options.force_sync)?;
+            }
+            let mut file = disk.open(NEXT_SEGMENT_NAME)?;
+            let allocated = allocate(&mut *file, end + needed, self.options.preallocate)?;
+            disk.rename(NEXT_SEGMENT_NAME, &name).map(|()| allocated)
         };
-        // Remove the file of an earlier attempt on a full disk.
-        if self.index.with(|index| index.segments.iter().all(|segment| segment.name != name)) {
-            remove_if_exists(&*self.disk, &name)
-                .map_err(|error| unwritten(error, self.disk.path().to_owned(), needed))?;
-        }
-        match create_segment(&*self.disk, &name, &header, needed, &self.options) {
-            Ok(active) => {
-                self.index.with(|index| {
-                    index.segments.push(Segment { name, previous });
-                    index.end = active.end;
-                });
-                self.active = Some(active);
-                Ok(())
-            }
-            Err(error) => {
-                let error = unwritten(error, self.disk.path().to_owned(), needed);
-                // If this fails, the next attempt removes the file.
-                if error.is_recoverable() {
-                    let _ = remove_if_exists(&*self.disk, &name);
-                }
-                Err(error)
-            }
-        }
+        let allocated = create().map_err(|error| {
+            // If this fails, the next attempt removes the file.
+            let _ = next_segment::discard(disk);
+            unwritten(error, disk, needed)
+        })?;
+        // Reopened, so that errors show the final name.
+        let file = disk.open(&name).or_else(|error| {
+            // A truncation would miss a segment that is not in the index.
+            disk.remove(&name)?;
+            disk.sync_dir()?;
+            Err(unwritten(error, disk, needed))
+        })?;
+        self.active = Some(ActiveSegment::new(file, name, end, allocated));
+        Ok(())
     }
 
     /// Closes the active segment and frees its unused space.
@@ -419,13 +450,16 @@ impl TxnLog {
         }
     }
 
-    fn write_pending(&mut self) -> Result<(), LogError> {
-        let path = self.disk.path().to_owned();
+    /// Writes and syncs the batch. A `new` segment enters the index once its name is durable, since
+    /// purges and snapshots rely on the segments there.
+    fn write_pending(&mut self, new: Option<Segment>) -> Result<(), LogError> {
         let Some(active) = &mut self.active else { return Ok(()) };
         let length = self.pending.len();
         self.salt.seal(&mut self.pending, active.end);
         let end = active.end + length as u64;
-        if self.options.zero_ahead > 0 && end > active.zeroed {
+        // Another batch of this length would end after the zeros, and gain nothing from them.
+        let is_long = length as u64 >= self.options.zero_ahead;
+        if !is_long && end > active.zeroed {
             let zeroed = (end + self.options.zero_ahead).min(active.allocated).max(end);
             self.pending.resize(length + (zeroed - end) as usize, 0);
             active.zeroed = zeroed;
@@ -441,16 +475,55 @@ impl TxnLog {
                 active.file.sync_data()?;
                 active.allocated = active.end;
                 active.zeroed = active.end;
-                return Err(unwritten(error, path, length as u64));
+                if let Some(segment) = new {
+                    self.disk.sync_dir()?;
+                    self.index.with(|index| {
+                        index.segments.push(segment);
+                        index.end = active.end;
+                    });
+                }
+                return Err(unwritten(error, &*self.disk, length as u64));
             }
             Err(error) => return Err(error.into()),
         }
-        if self.options.force_sync {
-            active.file.sync_data()?;
-        }
         active.end = end;
         active.has_records = true;
-        self.index.with(|index| index.end = end);
+        let factor = if self.is_stretched { BACKLOG_SEGMENT_FACTOR } else { 1 };
+        active.is_ending |= end >= self.options.preallocate.saturating_mul(factor);
+        self.sync_batch(new.is_some())?;
+        self.index.with(|index| {
+            index.segments.extend(new);
+            index.end = end;
+        });
+        Ok(())
+    }
+
+    /// Syncs the written batch. Meanwhile, syncs the name of a new segment, and prepares the
+    /// successor of one that ends.
+    fn sync_batch(&mut self, is_new: bool) -> Result<(), DiskError> {
+        let header = self.header_after(self.last);
+        let (disk, force_sync) = (&*self.disk, self.options.force_sync);
+        let Some(active) = &mut self.active else { return Ok(()) };
+        let (mut named, mut synced, mut prepared) = (Ok(()), Ok(()), None);
+        let mut sync_data = || synced = active.file.sync_data();
+        let mut sync = || match (force_sync, is_new) {
+            (true, true) => disk.overlap(&mut || named = disk.sync_dir(), &mut sync_data),
+            (true, false) => sync_data(),
+            (false, _) => {}
+        };
+        let mut prepare = || prepared = Some(next_segment::prepare(disk, &header, force_sync));
+        match active.is_ending {
+            true => disk.overlap(&mut prepare, &mut sync),
+            false => sync(),
+        }
+        synced.and(named)?;
+        match prepared {
+            Some(Ok(())) => self.prepared = Some(header),
+            // This batch is durable. The next one retries, and reports the full disk.
+            Some(Err(error)) if error.is_full() => self.end_segment(),
+            Some(Err(error)) => return Err(error),
+            None => {}
+        }
         Ok(())
     }
 
@@ -485,7 +558,8 @@ impl TxnLog {
 }
 
 /// Converts a disk error that occurred before the batch was written.
-fn unwritten(error: DiskError, path: PathBuf, needed: u64) -> LogError {
+fn unwritten(error: DiskError, disk: &dyn Disk, needed: u64) -> LogError {
+    let path = disk.path().to_owned();
     match error.is_full() {
         true => LogError::DiskFull { path, needed, reason: error.source.to_string() },
         false => error.into(),
@@ -505,25 +579,6 @@ fn allocate(file: &mut dyn DiskFile, end: u64, wanted: u64) -> Result<u64, DiskE
         }
         Err(error) => Err(error),
     }
-}
-
-fn create_segment(
-    disk: &dyn Disk,
-    name: &str,
-    header: &FileHeader,
-    needed: u64,
-    options: &TxnLogOptions,
-) -> Result<ActiveSegment, DiskError> {
-    let mut file = disk.create_new(name)?;
-    let end = HEADER_LENGTH as u64;
-    let allocated = allocate(&mut *file, end + needed, options.preallocate)?;
-    file.write_at(0, &header.encode())?;
-    if options.force_sync {
-        file.sync_data()?;
-        disk.sync_dir()?;
-    }
-    let name = name.to_owned();
-    Ok(ActiveSegment { file, name, end, allocated, zeroed: end, has_records: false })
 }
 
 /// Truncates a segment after the last transaction up to `zxid`; returns the segment and that
@@ -553,7 +608,5 @@ fn truncate_segment(
     let mut file = reader.into_file();
     file.set_length(end)?;
     file.sync_data()?;
-    let has_records = end > HEADER_LENGTH as u64;
-    let name = segment.name.clone();
-    Ok((ActiveSegment { file, name, end, allocated: end, zeroed: end, has_records }, last))
+    Ok((ActiveSegment::new(file, segment.name.clone(), end, end), last))
 }

@@ -8,6 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, Per
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, Flock, FlockArg, fallocate};
@@ -280,6 +281,18 @@ impl Disk for FileDisk {
         Ok(())
     }
 
+    fn overlap(&self, one: &mut (dyn FnMut() + Send), other: &mut dyn FnMut()) {
+        let is_spawned = thread::scope(|scope| {
+            let builder = thread::Builder::new().name("znoded-sync".to_owned());
+            let spawned = builder.spawn_scoped(scope, &mut *one);
+            other();
+            spawned.is_ok()
+        });
+        if !is_spawned {
+            one();
+        }
+    }
+
     fn sync_count(&self) -> u64 {
         self.syncs.load(Ordering::Relaxed)
     }
@@ -369,6 +382,15 @@ impl DiskFile for OsFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn overlapping_tasks_run_at_the_same_time() {
+        let (sender, receiver) = std::sync::mpsc::sync_channel(0);
+        let mut received = None;
+        FileDisk::read_only("/unused")
+            .overlap(&mut || sender.send(7).unwrap(), &mut || received = receiver.recv().ok());
+        assert_eq!(received, Some(7));
+    }
 
     #[test]
     fn the_error_for_a_locked_directory_names_the_holder() {

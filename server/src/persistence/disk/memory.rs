@@ -71,6 +71,8 @@ struct MemoryDiskState {
     faults: Vec<Fault>,
     changes: u64,
     syncs: u64,
+    /// Number of syncs that a real disk would have run concurrently with others.
+    overlapped_syncs: u64,
     /// Number of changes until the power fails; `u64::MAX` while it is off.
     power: Option<u64>,
     /// Name prefix of the file whose next write is misdirected.
@@ -143,6 +145,7 @@ impl MemoryDisk {
                 faults: Vec::new(),
                 changes: 0,
                 syncs: 0,
+                overlapped_syncs: 0,
                 power: None,
                 misdirect_next: None,
                 misdirected: None,
@@ -215,6 +218,12 @@ impl MemoryDisk {
     /// Returns the number of operations that changed the disk.
     pub fn changes(&self) -> u64 {
         self.state.lock().changes
+    }
+
+    /// Returns the number of syncs, counting those that [overlap](Disk::overlap) as one.
+    pub(crate) fn sequential_syncs(&self) -> u64 {
+        let state = self.state.lock();
+        state.syncs - state.overlapped_syncs
     }
 
     pub fn inject(&self, fault: Fault) {
@@ -632,6 +641,16 @@ impl Disk for MemoryDisk {
             state.collect_garbage();
             Ok(())
         })
+    }
+
+    fn overlap(&self, one: &mut (dyn FnMut() + Send), other: &mut dyn FnMut()) {
+        let count = |task: &mut dyn FnMut()| {
+            let before = self.sequential_syncs();
+            task();
+            self.sequential_syncs().saturating_sub(before)
+        };
+        let overlapped = count(one).min(count(other));
+        self.state.lock().overlapped_syncs += overlapped;
     }
 
     fn sync_count(&self) -> u64 {

@@ -13,7 +13,7 @@ use crate::persistence::file_header::{FileHeader, FileKind, HEADER_LENGTH};
 use crate::persistence::log::error::{LogError, check_order, damaged};
 use crate::persistence::log::format::{ALIGNMENT, RecordHeader, RecordReader, Salt, last_nonzero};
 use crate::persistence::log::index::{LogIndex, LogView, Segment, parse_segment_name};
-use crate::persistence::log::{ActiveSegment, TxnLogOptions, last_record};
+use crate::persistence::log::{ActiveSegment, TxnLogOptions, last_record, next_segment};
 
 const CHUNK_LENGTH: usize = 1 << 20;
 
@@ -38,6 +38,7 @@ pub(super) struct FoundLog {
 /// Finds the segments and the end of the log. Removes obsolete segments.
 pub(super) fn find(disk: &dyn Disk, options: &TxnLogOptions) -> Result<FoundLog, LogError> {
     let salt = Salt::new(options.ensemble_id);
+    next_segment::discard(disk)?;
     let candidates = find_segments(disk, options, salt)?;
     let segments: Vec<Segment> =
         candidates.into_iter().map(|candidate| candidate.segment).collect();
@@ -76,14 +77,7 @@ impl FoundLog {
         }
         make_durable(&mut *file, &tail)?;
         disk.sync_dir()?;
-        let active = ActiveSegment {
-            file,
-            name: newest.name,
-            end: tail.end,
-            allocated,
-            zeroed: tail.end,
-            has_records: tail.end > HEADER_LENGTH as u64,
-        };
+        let active = ActiveSegment::new(file, newest.name, tail.end, allocated);
         Ok(RecoveredLog { index, active: Some(active) })
     }
 }

@@ -58,7 +58,7 @@ pub enum LogEvent {
     /// The log cannot be truncated because it, or the snapshots, do not reach back far enough;
     /// nothing has changed.
     NotTruncated(LogError),
-    /// The next transaction starts a new segment.
+    /// The segment ends with the next group.
     Rolled {
         /// The last durable transaction.
         last: Zxid,
@@ -143,7 +143,7 @@ impl LogHandle {
         self.send(LogCommand::Append(batch));
     }
 
-    /// Starts a new segment with the next group. Replies with [`LogEvent::Rolled`].
+    /// Ends the segment with the next group. Replies with [`LogEvent::Rolled`].
     pub fn roll(&self) {
         self.send(LogCommand::Roll);
     }
@@ -361,7 +361,7 @@ impl LogWorker {
                     self.report(LogEvent::Resumed { last: self.log.last_zxid() });
                 }
                 LogCommand::Roll => {
-                    self.log.roll()?;
+                    self.log.roll_after_batch();
                     self.report(LogEvent::Rolled { last: self.log.durable_zxid() });
                 }
                 LogCommand::Truncate(zxid) => {

@@ -39,6 +39,17 @@ fn a_crash_at_any_change_loses_nothing_acknowledged() {
 }
 
 #[test]
+fn a_crash_while_segments_follow_each_other_loses_nothing_acknowledged() {
+    let fill = [Step::Append(vec![600; 7]), Step::Sync];
+    // Both outdate the prepared header.
+    let (truncate, install) = ([Step::Truncate { back: 2 }], [Step::Install { back: 1, new: 0 }]);
+    cut_power_everywhere(
+        &[&fill[..], &fill, &truncate, &fill, &fill, &install, &fill].concat(),
+        24,
+    );
+}
+
+#[test]
 fn clickhouse_112101_item_41_a_crash_during_truncation_leaves_a_log_that_starts() {
     let steps = [
         Step::Append(vec![600; 8]),

@@ -6,7 +6,8 @@ use super::*;
 use crate::persistence::disk::DiskOperation;
 use crate::persistence::disk::memory::Fault;
 
-const OPERATIONS: [DiskOperation; 8] = [
+const OPERATIONS: [DiskOperation; 9] = [
+    DiskOperation::Open,
     DiskOperation::Create,
     DiskOperation::Write,
     DiskOperation::Preallocate,

@@ -6,6 +6,7 @@ use super::*;
 use crate::persistence::disk::DiskOperation;
 use crate::persistence::disk::memory::Fault;
 use crate::persistence::log::format::PAYLOAD_LENGTH_MAX;
+use crate::persistence::log::next_segment::NEXT_SEGMENT_NAME;
 
 #[test]
 fn synced_transactions_survive_a_crash() {
@@ -73,7 +74,7 @@ fn size_and_roll_start_new_segments() {
 }
 
 #[test]
-fn a_transaction_longer_than_a_segment_gets_its_own() {
+fn a_transaction_may_be_longer_than_a_segment() {
     let disk = MemoryDisk::new(1);
     let mut log = open_log(&disk).unwrap();
     let large = vec![7; 300_000];
@@ -160,6 +161,49 @@ fn a_temporary_lack_of_file_descriptors_is_retried() {
         }
         assert_eq!(log.write_and_sync().unwrap(), zxid(11));
         assert_eq!(counters(&log).unwrap(), (1..=11).collect::<Vec<_>>());
+    }
+}
+
+/// Returns a log of two transactions whose next one starts a segment.
+fn log_with_prepared_segment(disk: &MemoryDisk) -> TxnLog {
+    let mut log = log_with(disk, [1]);
+    log.roll_after_batch();
+    append_each(&mut log, [2]);
+    assert_eq!(disk.names(), ["log.100000001", NEXT_SEGMENT_NAME]);
+    log
+}
+
+#[test]
+fn a_prepared_segment_outlasts_neither_a_shutdown_nor_a_start() {
+    let (closed, killed) = (MemoryDisk::new(1), MemoryDisk::new(1));
+    log_with_prepared_segment(&closed).close().unwrap();
+    drop(log_with_prepared_segment(&killed));
+    open_log(&killed).unwrap();
+    assert_eq!([closed.names(), killed.names()], [["log.100000001"]; 2]);
+}
+
+#[test]
+fn a_prepared_segment_that_an_operator_removes_is_created_again() {
+    let disk = MemoryDisk::new(1);
+    let mut log = log_with_prepared_segment(&disk);
+    disk.remove(NEXT_SEGMENT_NAME).unwrap();
+    append_each(&mut log, [3]);
+    assert_eq!(disk.names(), ["log.100000001", "log.100000003"]);
+}
+
+#[test]
+fn the_retry_of_a_segments_first_batch_survives_a_crash() {
+    use DiskOperation::{Open, Write};
+    for (seed, operation) in (0..32).zip([Open, Write].into_iter().cycle()) {
+        let disk = MemoryDisk::new(seed);
+        let mut log = log_with_prepared_segment(&disk);
+        disk.inject(Fault::new(operation, libc::ENOSPC).on("log."));
+        log.append(zxid(3), &payload(3)).unwrap();
+        assert!(matches!(log.write_and_sync(), Err(LogError::DiskFull { .. })));
+        log.write_and_sync().unwrap();
+        assert_eq!(counters(&log).unwrap(), [1, 2, 3]);
+        disk.crash();
+        assert_eq!(counters(&open_log(&disk).unwrap()).unwrap(), [1, 2, 3]);
     }
 }
 

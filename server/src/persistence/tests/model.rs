@@ -170,7 +170,7 @@ impl Model {
     fn snapshot(&mut self, back: usize) -> Result<(), Stop> {
         self.sync()?;
         let parts = self.parts.as_mut().ok_or(Stop)?;
-        parts.log.roll().map_err(|_| Stop)?;
+        parts.log.roll_after_batch();
         let parts = self.parts.as_ref().ok_or(Stop)?;
         let zxid = self.zxid_at(self.certain.saturating_sub(back)).max(parts.reader.base());
         let newest = self.zxid_at(self.certain);

@@ -84,6 +84,25 @@ fn transactions_queued_during_a_sync_form_one_group() {
 }
 
 #[test]
+fn each_group_waits_for_one_sync_while_segments_are_rolled_and_filled() {
+    let running = start();
+    running.append([1]);
+    running.expect_durable(1);
+    for (counter, length) in (2..).zip([10, 10, 10, 3000, 3000, 5000, 5000, 10, 10]) {
+        let before = running.disk.sequential_syncs();
+        if counter == 3 {
+            running.handle.roll();
+            assert!(matches!(running.next(), LogEvent::Rolled { .. }));
+        }
+        running.handle.append(vec![(zxid(counter), vec![1; length].into())]);
+        running.expect_durable(counter);
+        assert_eq!(running.disk.sequential_syncs() - before, 1, "transaction {counter}");
+    }
+    let expected = [1, 4, 7, 8, 9].map(|first| format!("log.10000000{first}"));
+    assert_eq!(segment_names(&running.disk), expected);
+}
+
+#[test]
 fn a_long_queue_is_written_in_several_groups() {
     let running = start();
     let closed = running.gate.lock();

@@ -16,6 +16,7 @@ use crate::persistence::files::optional::{IMPORTED_SESSIONS, WRITE_TIMES};
 use crate::persistence::history::HISTORY_PREFIX;
 use crate::persistence::log::index::parse_segment_name;
 use crate::persistence::log::location::{LOG_DIRECTORY_NAME, LOG_IDENTITY_NAME};
+use crate::persistence::log::next_segment::NEXT_SEGMENT_NAME;
 use crate::persistence::snapshot::parse_snapshot_name;
 use crate::persistence::{
     CommittedPosition, Disk, DiskError, Disks, EnsembleId, EpochFiles, ReplicaIdentity,
@@ -42,7 +43,10 @@ const SMALL_FILES: [&str; 12] = [
 ];
 
 fn is_known(name: &str) -> bool {
-    SMALL_FILES.contains(&name) || CLIENTS_NAMES.contains(&name) || name.starts_with(HISTORY_PREFIX)
+    SMALL_FILES.contains(&name)
+        || CLIENTS_NAMES.contains(&name)
+        || name == NEXT_SEGMENT_NAME
+        || name.starts_with(HISTORY_PREFIX)
 }
 
 /// The state of a replica's files.
