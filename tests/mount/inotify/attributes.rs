@@ -12,7 +12,6 @@ on_steady_znoded![
 fn each_touch_is_a_change_of_attributes(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir -p top/d; touch top/restart.txt; echo x > top/f").ok();
     mounts.znode(&["create", "/top/foreign", "x"]).ok();
-    mounts.here.sh("sync -d .").ok();
     let watching = Inotifywait::without_subdirectories(&mounts.here.join("top"));
     let names = ["restart.txt", "f", "restart.txt", "foreign"];
     for (earlier, name) in names.iter().enumerate() {
@@ -29,7 +28,6 @@ fn each_change_of_attributes_is_reported_once_on_every_mount(mounts: &mut TwoMou
         return;
     }
     mounts.there.sh("mkdir -p top/d; echo x > top/f; ln -s f top/l").ok();
-    mounts.here.sh("sync -d .").ok();
     let watchers = [&mounts.here, &mounts.there]
         .map(|mount| Inotifywait::without_subdirectories(&mount.join("top")));
     let mut expected = Vec::new();

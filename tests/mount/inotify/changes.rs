@@ -10,7 +10,6 @@ use crate::fixture::{Inotifywait, LIMIT, TwoMounts};
 
 fn changes_by_another_mount_are_reported(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir d").ok();
-    mounts.here.sh("sync -d .").ok();
     let watching = Inotifywait::of(&mounts.here);
     mounts.there.sh("echo one > d/f").ok();
     watching.wait_for("CREATE d/f");
@@ -105,12 +104,13 @@ fn a_file_replaced_by_a_directory_is_shown_as_one(mounts: &mut TwoMounts) {
 
 fn a_deleted_working_directory_can_be_recreated(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir d").ok();
+    let watching = Inotifywait::of(&mounts.here);
     let directory = mounts.here.join("d");
     let mut waiting = Command::new("sh");
-    waiting.args(["-c", "until test -e ../over; do sleep 0.1; done; pwd -P"]);
+    waiting.args(["-c", "touch ../inside; until test -e ../over; do sleep 0.1; done; pwd -P"]);
     std::thread::scope(|scope| {
         let inside = scope.spawn(|| Shell::new(&directory).run(&mut waiting));
-        let watching = Inotifywait::of(&mounts.here);
+        watching.wait_for("CREATE inside");
         mounts.there.sh("mkdir d/child").ok();
         watching.wait_for("CREATE,ISDIR d/child");
         mounts.there.sh("rmdir d/child; rmdir d; mkdir d").ok();
@@ -140,7 +140,8 @@ fn the_final_state_of_a_burst_is_reported(mounts: &mut TwoMounts) {
 
 fn programs_that_follow_a_file_see_remote_writes(mounts: &mut TwoMounts) {
     mounts.there.sh("echo one > log").ok();
-    let tail = "timeout 15 tail -F -n +1 log | { read a; read b; read c; echo $a $b $c; }";
+    let tail =
+        "sync -d .; timeout 15 tail -F -n +1 log | { read a; read b; read c; echo $a $b $c; }";
     std::thread::scope(|scope| {
         let following = scope.spawn(|| mounts.here.sh(tail));
         mounts.there.sh("sleep 0.5; echo two >> log; sleep 0.2; echo three >> log").ok();
@@ -151,7 +152,6 @@ fn programs_that_follow_a_file_see_remote_writes(mounts: &mut TwoMounts) {
 
 fn changes_in_directories_never_accessed_are_not_reported(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir -p deep/er").ok();
-    mounts.here.sh("sync -d .").ok();
     let watching = Inotifywait::without_subdirectories(&mounts.here);
     // A watch would be an access. But the mount cannot report a file without giving it an inode.
     let inodes_after_changes = |round: &str| {

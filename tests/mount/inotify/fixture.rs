@@ -72,6 +72,15 @@ impl TwoMounts<'_> {
     }
 }
 
+/// Lets the mount that contains `path`, if any, catch up with the changes of other clients. Looks
+/// up no znode before that.
+fn sync_mount_of(path: &Path) {
+    let ancestors: Vec<&Path> = path.ancestors().collect();
+    if let Some(root) = ancestors.iter().rfind(|it| it.join("@status").exists()) {
+        std::fs::File::open(root).and_then(|root| root.sync_data()).expect("a sync");
+    }
+}
+
 /// `inotifywait -m -r` and its output.
 pub struct Inotifywait {
     process: Process,
@@ -80,7 +89,7 @@ pub struct Inotifywait {
 }
 
 impl Inotifywait {
-    /// Watches a directory recursively, or a file.
+    /// Watches a directory recursively, or a file. Syncs its mount first.
     pub fn of(path: &Path) -> Inotifywait {
         Inotifywait::start(path, "-mr")
     }
@@ -90,8 +99,7 @@ impl Inotifywait {
     }
 
     fn start(path: &Path, flags: &str) -> Inotifywait {
-        // Another mount may just have created it, through another member.
-        znodefs_tests::wait_until("the path to watch exists", LIMIT, || path.exists());
+        sync_mount_of(path);
         let directory = Directory::new();
         let mut command = Command::new("inotifywait");
         command.args([flags, "--format", "%e %w%f"]);

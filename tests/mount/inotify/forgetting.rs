@@ -40,7 +40,6 @@ fn an_idle_watch_follows_the_rename_of_a_forgotten_directory(mounts: &mut TwoMou
 fn a_directory_that_is_forgotten_during_its_replay_is_still_renamed(mounts: &mut TwoMounts) {
     const COUNT: usize = 100;
     mounts.there.sh(&format!("mkdir $(seq {COUNT})")).ok();
-    mounts.here.sh("sync -d .").ok();
     let watching = Inotifywait::without_subdirectories(&mounts.here);
     for number in 1..=COUNT {
         let [from, to] = [format!("{number}"), format!("{number}.new")];

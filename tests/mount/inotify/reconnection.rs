@@ -72,7 +72,6 @@ const EXPECTED: [&str; 11] = [
 
 fn changes_during_an_outage_are_reported_afterwards(mounts: &CutOff, outage: impl FnOnce()) {
     mounts.there.sh(BEFORE).ok();
-    mounts.here.sh("sync -d .").ok();
     // No local program has accessed its entries.
     let watching = Inotifywait::of(&mounts.here.join("d"));
     // Changes of a directory are replayed in order, so earlier ones were reported when these are.
@@ -183,7 +182,6 @@ fn changes_of_open_files_during_an_outage_are_reported() {
 fn a_replaced_directory_is_reported_although_a_program_has_found_it_first() {
     let mounts = CutOff::new(Znoded::start(), "20s");
     mounts.there.sh("mkdir -p d/conf; echo 0 > d/conf/f").ok();
-    mounts.here.sh("sync -d .").ok();
     let watching = Inotifywait::of(&mounts.here.join("d"));
     for round in 1..=6 {
         mounts.here.sh("cat d/conf/f").ok();

@@ -86,7 +86,6 @@ fn the_source_may_have_the_name_of_a_removed_directory(mounts: &mut TwoMounts) {
 
 fn watches_follow_a_moved_directory(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir -p a/sub; echo old > a/sub/f").ok();
-    mounts.here.sh("sync -d .").ok();
     let watching = Inotifywait::of(&mounts.here);
     mounts.here.sh("cat a/sub/f; ! test -e a/sub/new").ok();
     mounts.there.sh("mv a b; mkdir b/sub/new").ok();

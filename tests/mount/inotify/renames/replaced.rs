@@ -121,7 +121,6 @@ fn a_reloader_that_watches_each_new_file_keeps_few_watches(mounts: &mut TwoMount
 
 fn a_file_with_another_mode_is_only_moved(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir d; echo x | tee d/t d/f; chmod 755 d/t").ok();
-    mounts.here.sh("sync -d .").ok();
     let watching = Inotifywait::of(&mounts.here.join("d"));
     mounts.there.sh("mv d/t d/f; mkdir d/end").ok();
     watching.expect(&["MOVED_FROM t", "MOVED_TO f", "CREATE,ISDIR end"]);
