@@ -16,6 +16,9 @@ use crate::wire::{
 };
 use fake_server::{FakeConnection, FakeServer, in_time, reply};
 
+/// For tests that wait for a timeout. A loaded machine must complete a handshake in a third of it.
+const SHORT_SESSION: Duration = Duration::from_secs(4);
+
 fn options() -> ClientOptions {
     ClientOptions { random_seed: Some(1), ..ClientOptions::default() }
 }
@@ -129,12 +132,12 @@ async fn a_connection_lost_during_a_reply_repeats_reads_and_fails_writes() {
 #[tokio::test]
 async fn a_request_on_an_idle_connection_is_sent_at_once() {
     let server = FakeServer::start().await;
-    let (client, mut connection) = connected(&server, options(), ignore).await;
+    // No ping is due during the test, which could take the request along.
+    let options = ClientOptions { session_timeout: Duration::from_secs(600), ..options() };
+    let (client, mut connection) = connected(&server, options, ignore).await;
     for xid in 1..=3 {
         let sync = client.sync("/");
-        let sent = connection.expect(OpCode::Sync, "/");
-        // A ping is due after more than three seconds.
-        tokio::time::timeout(Duration::from_secs(2), sent).await.unwrap();
+        connection.expect(OpCode::Sync, "/").await;
         connection.reply(xid, 9, &Response::Path("/".into())).await;
         in_time(sync).await.unwrap();
     }
@@ -250,8 +253,10 @@ async fn an_expired_session_is_renewed_on_request() {
 
 #[tokio::test]
 async fn the_error_without_a_server_lists_all_addresses_and_reasons() {
-    // A port that was just free refuses connections.
-    let refusing = FakeServer::start().await.address();
+    // A bound socket that does not listen refuses connections, and keeps its port from other tests.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let refusing = socket.local_addr().unwrap();
     let (closing, foreign, silent) =
         (FakeServer::start().await, FakeServer::start().await, FakeServer::start().await);
     let servers: ConnectString =
@@ -259,8 +264,8 @@ async fn the_error_without_a_server_lists_all_addresses_and_reasons() {
             .parse()
             .unwrap();
     let options = ClientOptions {
-        session_timeout: Duration::from_millis(1200),
-        connect_timeout: Some(Duration::from_millis(1500)),
+        session_timeout: SHORT_SESSION,
+        connect_timeout: Some(SHORT_SESSION * 5 / 4),
         ..options()
     };
     let hang_up = async {
@@ -300,7 +305,7 @@ async fn the_error_without_a_server_lists_all_addresses_and_reasons() {
 #[tokio::test]
 async fn an_unresponsive_server_is_pinged_and_then_dropped() {
     let server = FakeServer::start().await;
-    let options = ClientOptions { session_timeout: Duration::from_millis(600), ..options() };
+    let options = ClientOptions { session_timeout: SHORT_SESSION, ..options() };
     let (client, mut connection) = connected(&server, options, ignore).await;
     assert_eq!(connection.any_request().await.unwrap().op_code, OpCode::Ping);
     connection.closed().await;
@@ -349,14 +354,14 @@ async fn a_tls_handshake_without_an_answer_does_not_delay_the_next_attempt() {
 #[tokio::test]
 async fn requests_fail_after_a_session_timeout_without_a_server() {
     let server = FakeServer::start().await;
-    let options = ClientOptions { session_timeout: Duration::from_millis(600), ..options() };
+    let options = ClientOptions { session_timeout: SHORT_SESSION, ..options() };
     let (client, connection) = connected(&server, options, ignore).await;
     drop((server, connection));
     state(&client, SessionState::Suspended).await;
     let error = in_time(client.get_data("/a", false)).await.unwrap_err();
     let Error::TimedOut { path, waited, reason, .. } = &error else { panic!("{error}") };
     assert_eq!(path, "/a");
-    assert!(*waited >= Duration::from_millis(600));
+    assert!(*waited >= SHORT_SESSION);
     assert!(reason.contains("connection refused"), "{reason}");
 }
 

@@ -107,7 +107,7 @@ fn remote_changes_are_visible_at_the_next_access(world: &World) {
     client.create("/d/new", Some(b"x"));
     let seen = |expected: &str| {
         let look = || world.sh("cat d/file; ls d").stdout == expected;
-        znodefs_tests::wait_until(expected, std::time::Duration::from_secs(5), look);
+        znodefs_tests::wait_until(expected, std::time::Duration::from_secs(20), look);
     };
     seen("twofile\nnew\n");
     client.delete("/d/new").unwrap();

@@ -57,13 +57,13 @@ fn clickhouse_121361_item_44_a_client_that_only_reads_at_a_follower_does_not_exp
         password: None,
         read_only: Some(false),
     };
-    let mut silent = WireClient::connect_with(&ensemble.address(follower), &request(1000))
+    let mut silent = WireClient::connect_with(&ensemble.address(follower), &request(4000))
         .expect("a connection");
     let create = |path: &'static str| {
         Request::Create(CreateRequest::new(path, None, Acl::open(), CreateMode::Ephemeral, 0))
     };
     silent.call(&create("/silent")).expect("a create");
-    let options = ClientOptions { session_timeout: Duration::from_secs(1), ..Default::default() };
+    let options = ClientOptions { session_timeout: Duration::from_secs(4), ..Default::default() };
     let servers = ensemble.address(follower).parse().expect("an address");
     let reader = runtime.block_on(Client::connect(&servers, options)).expect("a session");
     runtime.block_on(create_ephemeral(&reader, "/reading"));
