@@ -51,7 +51,7 @@ pub(crate) struct Automount {
 impl Automount {
     /// Returns the autofs mount at or above `path`, which must be canonical.
     pub(crate) fn of(path: &Path) -> Option<Automount> {
-        Automount::among(&entries(), path)
+        Automount::among(&entries(" - autofs "), path)
     }
 
     fn among(entries: &[MountEntry], path: &Path) -> Option<Automount> {
@@ -76,12 +76,15 @@ pub(crate) fn detach_unless_automounted(mountpoint: &Path) {
 
 /// Returns the mounts at exactly `path`, the top one first. `path` must be canonical.
 pub(crate) fn mounts_at(path: &Path) -> impl Iterator<Item = MountEntry> {
-    entries().into_iter().rev().filter(move |entry| entry.mountpoint == path)
+    // The table escapes these characters.
+    let text = path.to_string_lossy();
+    let end = text.rsplit([' ', '\t', '\n', '\\', '#']).next().unwrap_or_default();
+    entries(end).into_iter().rev().filter(move |entry| entry.mountpoint == path)
 }
 
 /// Returns the mounts of a file system in this namespace.
 pub(crate) fn mounts_of(device: (u32, u32)) -> impl Iterator<Item = MountEntry> {
-    entries().into_iter().filter(move |entry| entry.device == device)
+    entries(&device_field(device)).into_iter().filter(move |entry| entry.device == device)
 }
 
 /// Returns the mounts of a file system in the other namespaces that this process may enter, with
@@ -95,7 +98,8 @@ pub(crate) fn foreign_mounts_of(device: (u32, u32)) -> Vec<MountEntry> {
         if !namespace(&process).is_some_and(|namespace| seen.insert(namespace)) {
             continue;
         }
-        for entry in entries_of(&process).into_iter().filter(|entry| entry.device == device) {
+        let entries = entries_of(&process, &device_field(device));
+        for entry in entries.into_iter().filter(|entry| entry.device == device) {
             let within = entry.mountpoint.strip_prefix("/").unwrap_or(&entry.mountpoint);
             let mountpoint = process.join("root").join(within);
             found.push(MountEntry { mountpoint, ..entry });
@@ -104,19 +108,25 @@ pub(crate) fn foreign_mounts_of(device: (u32, u32)) -> Vec<MountEntry> {
     found
 }
 
-fn entries() -> Vec<MountEntry> {
-    entries_of(Path::new("/proc/self"))
+fn device_field((major, minor): (u32, u32)) -> String {
+    format!(" {major}:{minor} ")
 }
 
-fn entries_of(process: &Path) -> Vec<MountEntry> {
-    parse(&String::from_utf8_lossy(&std::fs::read(process.join("mountinfo")).unwrap_or_default()))
+fn entries(containing: &str) -> Vec<MountEntry> {
+    entries_of(Path::new("/proc/self"), containing)
+}
+
+fn entries_of(process: &Path, containing: &str) -> Vec<MountEntry> {
+    let table = std::fs::read(process.join("mountinfo")).unwrap_or_default();
+    parse_containing(&String::from_utf8_lossy(&table), containing)
 }
 
 /// Returns whether a thread's namespace has a bind mount of a file with this name on a device.
 pub(crate) fn has_bind_mount(thread: u32, device: u64, name: &str) -> bool {
     let table = super::read_proc(thread, "mountinfo").unwrap_or_default();
+    let field = device_field((libc::major(device), libc::minor(device)));
     // The kernel appends `//deleted` to the path of a dentry that it has dropped.
-    parse(&table.replace("//deleted ", " ")).iter().any(|entry| {
+    parse_containing(&table.replace("//deleted ", " "), &field).iter().any(|entry| {
         libc::makedev(entry.device.0, entry.device.1) == device && entry.root.ends_with(name)
     })
 }
@@ -127,6 +137,12 @@ pub(super) fn device_of(pid: u32, mount: u64) -> Option<u64> {
     let start = format!("{mount} ");
     let (major, minor) = parse(table.lines().find(|line| line.starts_with(&start))?).pop()?.device;
     Some(libc::makedev(major, minor))
+}
+
+/// Parses only the lines that contain a text. A machine can have thousands of mounts, and each start
+/// reads the table several times.
+fn parse_containing(table: &str, text: &str) -> Vec<MountEntry> {
+    table.lines().filter(|line| line.contains(text)).flat_map(parse).collect()
 }
 
 /// Parses the lines of proc_pid_mountinfo(5), and ignores invalid ones.
