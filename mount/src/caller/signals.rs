@@ -10,9 +10,9 @@ use super::{Caller, exists, number_of, read_proc, stat_of, status_of, threads_of
 /// The interval between checks of a waiting thread.
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// The longest interval while a thread waits for a lock. Hundreds may do that for hours, and at
+/// The longest interval while a thread waits. Hundreds may wait for a lock for hours, and at
 /// [`INTERVAL`] their checks would occupy a processor.
-const LOCK_INTERVAL_MAX: Duration = Duration::from_millis(200);
+const INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// For how many polls (one second) an exiting thread waits for its FLUSH before it gets a reply
 /// anyway. Commits take that long only in an outage.
@@ -44,7 +44,7 @@ impl InterruptChecks {
         match signals.pending() {
             PendingSignal::No => {
                 self.polls = 0;
-                self.quiet_pause = (2 * self.quiet_pause).clamp(INTERVAL, LOCK_INTERVAL_MAX);
+                self.quiet_pause = (2 * self.quiet_pause).clamp(INTERVAL, INTERVAL_MAX);
                 Some(self.quiet_pause)
             }
             // Another thread of the process may be about to handle the signal.
@@ -63,8 +63,14 @@ impl InterruptChecks {
 /// thread has been closing its files at exit for `EXIT_POLLS_MAX` checks: it no longer gets signals
 /// and cannot use an error. Never returns for thread 0.
 pub(crate) async fn killed(thread: u32) {
-    let mut polls_at_exit = 0;
-    wait_for(thread, |signals| (!signals.is_ending(&mut polls_at_exit)).then_some(INTERVAL)).await;
+    let (mut polls_at_exit, mut pause) = (0, INTERVAL);
+    wait_for(thread, |signals| {
+        let is_due = signals.is_ending(&mut polls_at_exit);
+        // Back off: on an overloaded machine, the checks would delay the calls further.
+        pause = if polls_at_exit > 0 { INTERVAL } else { INTERVAL_MAX.min(2 * pause) };
+        (!is_due).then_some(pause)
+    })
+    .await;
 }
 
 /// Like [`killed`], for a wait without a limit. Handled signals count if they ask the program to
@@ -74,7 +80,7 @@ pub(crate) async fn asked_to_stop(thread: u32) {
     let mut polls_at_exit = 0;
     wait_for(thread, |signals| {
         let is_due = signals.is_ending(&mut polls_at_exit) || signals.asks_to_stop();
-        (!is_due).then_some(if polls_at_exit > 0 { INTERVAL } else { LOCK_INTERVAL_MAX })
+        (!is_due).then_some(if polls_at_exit > 0 { INTERVAL } else { INTERVAL_MAX })
     })
     .await;
 }
