@@ -77,7 +77,9 @@ impl DerefMut for LockedView<'_> {
 
 impl Drop for LockedView<'_> {
     fn drop(&mut self) {
-        if !self.inodes.removed_files.is_empty() {
+        if std::mem::take(&mut self.inodes.has_closed_removed)
+            || !self.inodes.removed_files.is_empty()
+        {
             self.cache.file_removed.notify_one();
         }
         for effect in self.guard.take().map(|mut view| view.effects.take()).unwrap_or_default() {
@@ -316,7 +318,8 @@ impl Cache {
         self.sweep_due.notified().await;
     }
 
-    /// Waits until [`Cache::take_removed_files`] may have inodes to return.
+    /// Waits until [`Cache::take_removed_files`] may have inodes to return, or a removed file was
+    /// closed.
     pub(crate) async fn file_removed(&self) {
         self.file_removed.notified().await;
     }

@@ -226,6 +226,8 @@ pub(crate) struct InodeTable {
     retired: BTreeSet<u64>,
     /// The files whose znodes were removed, until the task that evicts their inodes takes them.
     pub(super) removed_files: BTreeSet<u64>,
+    /// Whether a removed file was closed, until that task is woken.
+    pub(super) has_closed_removed: bool,
 }
 
 impl InodeTable {

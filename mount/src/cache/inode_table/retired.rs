@@ -25,6 +25,10 @@ pub(super) struct OpenCounts {
 }
 
 impl Inode {
+    pub(crate) fn is_open(&self) -> bool {
+        self.open_counts.all > 0
+    }
+
     /// Returns the zxid of the last remote rename onto the inode's path, or zero.
     pub(crate) fn replaced_at(&self) -> Zxid {
         self.lifecycle.replaced_at().unwrap_or(Zxid::ZERO)
@@ -55,7 +59,9 @@ impl InodeTable {
     }
 
     pub(in crate::cache) fn count_close(&mut self, number: u64, is_write_only: bool) {
-        let Some(Inode { open_counts, .. }) = self.inodes.get_mut(&number) else { return };
+        let Some(inode) = self.inodes.get_mut(&number) else { return };
+        self.has_closed_removed |= !inode.is_live();
+        let open_counts = &mut inode.open_counts;
         open_counts.all = open_counts.all.saturating_sub(1);
         open_counts.write_only = open_counts.write_only.saturating_sub(is_write_only.into());
     }

@@ -3,15 +3,15 @@
 //!
 //! Pruning skips a dentry that a program uses, and no request tells when that use ends: `RELEASE`
 //! comes too early, and `O_PATH` has none. Invalidating the dentry could drop a new file of the
-//! same name. So the pruning is retried.
+//! same name. So the pruning is retried, except for files that stay open, whose close restarts it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use znodefs::client::Operations;
 
-use crate::cache::Cache;
 use crate::cache::inode_table::InodeTable;
+use crate::cache::{Cache, Inode};
 use crate::kernel::Kernel;
 use crate::tree::Tree;
 
@@ -32,13 +32,15 @@ pub(super) async fn prune(kernel: &dyn Kernel, cache: &Cache, tree: &Tree) {
         cache.inodes().iter().filter(|it| !it.is_live()).map(|it| it.number).collect();
     let mut pause = PAUSE_MIN;
     loop {
+        let is_open = |number: &u64| cache.inodes().get(*number).is_some_and(Inode::is_open);
+        let can_rest = files.is_empty() || pause == PAUSE_MAX && files.iter().all(is_open);
         tokio::select! {
             biased;
             () = cache.file_removed() => {
                 pause = PAUSE_MIN;
                 tree.sleep(pause).await;
             }
-            () = async { tree.sleep(pause).await }, if !files.is_empty() => {
+            () = async { tree.sleep(pause).await }, if !can_rest => {
                 pause = PAUSE_MAX.min(2 * pause);
             }
         }
