@@ -49,6 +49,13 @@ impl Served {
         (held, registry.fenced().filter(|lock| lock.is_lost()).count())
     }
 
+    /// Checks in the background that the replay helper responds.
+    pub(crate) fn probe_helper(&self) {
+        if let Some(helper) = self.helper.clone() {
+            tokio::spawn(helper.probe());
+        }
+    }
+
     pub(crate) fn set_problems_of_process(&self, problems: Vec<String>) {
         *self.router.status.of_process.lock() = problems;
     }

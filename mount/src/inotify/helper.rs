@@ -4,37 +4,43 @@
 //! It never accesses the directory below the mount: for each command it opens one of the
 //! mount's [`Entrances`], and does not enter other file systems.
 
+mod pool;
+
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::sync::Arc;
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, OFlag, OpenHow, ResolveFlag, fallocate, openat2, renameat};
 use nix::sys::signal::Signal;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mkdirat, mknodat, utimensat};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{UnlinkatFlags, getppid, gettid, symlinkat, truncate, unlinkat};
-use parking_lot::Mutex;
+use nix::unistd::{UnlinkatFlags, getppid, symlinkat, truncate, unlinkat};
 
-use super::WORKERS;
 use super::entrances::Entrances;
 use crate::caller::mounts::detach_unless_automounted;
 use crate::caller::own_descriptor_path;
 use crate::kernel::system::{Role, receive, send};
 use crate::kernel::{ReplayAction, ReplayCommand};
+use pool::Pool;
 
 pub(super) const ROLE: Role = Role(c"znode-replay");
 
-/// A command with its number and the device (major, minor) of the mount. The helper first sends the
-/// IDs of its threads, and then for each order its number and errno, 0 for success.
-pub(super) type Order = (u64, (u32, u32), ReplayCommand);
+/// A message to the helper, which is sent after a number. The helper replies with that number and an
+/// errno, 0 for success.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(super) enum Order {
+    /// A command, with the device (major, minor) of the mount.
+    Replay((u32, u32), ReplayCommand),
+    /// Gets a reply even while all workers are blocked.
+    Ping,
+}
 
-/// The interval of the helper's heartbeat, which is a reply with the unused command number 0.
-pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of a reply that no task waits for. The helper sends one when it has started.
+pub(super) const UNNUMBERED: u64 = 0;
 
 /// Returns whether the arguments, including the program name, are those of a helper.
 pub fn is_helper(arguments: &[OsString]) -> bool {
@@ -54,34 +60,21 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
 }
 
 fn serve(mountpoint: PathBuf) -> io::Result<()> {
-    let ((orders, queue), (announce, announced)) = (mpsc::channel::<Order>(), mpsc::channel());
-    let queue = Arc::new(Mutex::new(queue));
+    let reply = |number: u64, errno: i32| send(&mut io::stdout().lock(), (number, errno));
     let entrances = Arc::new(Entrances::new(mountpoint));
-    for _ in 0..WORKERS {
-        let entrances = entrances.clone();
-        let queue = queue.clone();
-        let announce = announce.clone();
-        std::thread::Builder::new().stack_size(128 * 1024).spawn(move || {
-            let _ = announce.send(gettid().as_raw() as u32);
-            let next = || queue.lock().recv();
-            while let Ok((number, device, command)) = next() {
-                let errno =
-                    perform(&entrances, device, &command).err().map_or(0, |errno| errno as i32);
-                // The mount process may have ended.
-                let _ = send(&mut io::stdout().lock(), (number, errno));
-            }
-        })?;
-    }
-    // FUSE requests carry thread IDs, so the mount needs those to recognize the helper.
-    send(&mut io::stdout(), announced.iter().take(WORKERS).collect::<Vec<_>>())?;
-    std::thread::Builder::new().stack_size(128 * 1024).spawn(|| {
-        while send(&mut io::stdout().lock(), (0_u64, 0_i32)).is_ok() {
-            std::thread::sleep(HEARTBEAT_INTERVAL);
-        }
-    })?;
     // The workers are not joined: they may be blocked on a dead mount, and end with this process.
-    while let Ok(order) = receive(&mut io::stdin().lock()) {
-        orders.send(order).map_err(io::Error::other)?;
+    let workers = Pool::start()?;
+    reply(UNNUMBERED, 0)?;
+    while let Ok((number, order)) = receive(&mut io::stdin().lock()) {
+        let entrances = entrances.clone();
+        match order {
+            Order::Ping => reply(number, 0)?,
+            Order::Replay(device, command) => workers.submit(move || {
+                let result = perform(&entrances, device, &command);
+                // The mount process may have ended.
+                let _ = reply(number, result.err().map_or(0, |errno| errno as i32));
+            }),
+        }
     }
     Ok(())
 }

@@ -3,20 +3,18 @@
 
 use std::collections::HashMap;
 use std::io::{self, BufReader};
-use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::WORKERS;
-use super::helper::{HEARTBEAT_INTERVAL, Order, ROLE};
+use super::helper::{Order, ROLE, UNNUMBERED};
+use crate::caller::is_thread_of;
 use crate::kernel::system::{receive, send};
 use crate::kernel::{ReplayAction, ReplayCommand, ReplayError};
 use crate::naming;
@@ -28,10 +26,13 @@ const RESTART_PAUSE: Duration = Duration::from_millis(100);
 /// time.
 const CHECKS_MAX: u32 = 5;
 
-/// After how many missed heartbeats the helper is reported as hung, and after how many it is
-/// replaced. They are counted rather than timed, so a pause of the whole machine counts once.
-const MISSED_HEARTBEATS_REPORTED: u32 = 4;
-const MISSED_HEARTBEATS_MAX: u32 = 10;
+/// The time between two pings while an order is pending. An idle helper gets none.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// After how many intervals without any reply the helper is reported as hung, and after how many it
+/// is replaced. They are counted rather than timed, so a pause of the whole machine counts once.
+const SILENCE_REPORTED: u32 = 4;
+const SILENCE_MAX: u32 = 10;
 
 /// Why programs miss events for remote changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,7 +59,7 @@ pub(crate) enum EventsDefect {
 pub struct ReplayHelper {
     shared: Arc<SharedHelper>,
     device: OnceLock<(u32, u32)>,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<(u64, Order)>,
     defect: OnceLock<EventsDefect>,
     /// The first directory that the helper could not reach through any mount. Cleared once it is
     /// reachable again.
@@ -68,22 +69,26 @@ pub struct ReplayHelper {
 #[derive(Default)]
 struct SharedHelper {
     mountpoint: PathBuf,
-    /// The IDs of the helper's threads, or 0.
-    threads: [AtomicU32; WORKERS],
+    running: Mutex<Option<RunningHelper>>,
     last_number: AtomicU64,
-    /// The pending commands by number. Dropping a sender wakes the waiting task.
+    /// The pending orders by number. Dropping a sender wakes the waiting task.
     waiting: Mutex<HashMap<u64, oneshot::Sender<i32>>>,
     /// The helper's standard input while it is running.
     pipe: Mutex<Option<ChildStdin>>,
     is_stopped: AtomicBool,
-    missed_heartbeats: AtomicU32,
+}
+
+struct RunningHelper {
+    process: Child,
+    /// For how many intervals each pending order has waited since the helper's last reply.
+    silence: HashMap<u64, u32>,
 }
 
 impl ReplayHelper {
     /// Starts the helper for `mountpoint`, which must be canonical.
     pub fn start(mountpoint: &Path) -> io::Result<ReplayHelper> {
         let shared = Arc::new(SharedHelper { mountpoint: mountpoint.into(), ..Default::default() });
-        let ((orders, queue), (started, first)) = (mpsc::channel::<Order>(), mpsc::channel());
+        let ((orders, queue), (started, first)) = (mpsc::channel(), mpsc::channel());
         let (keeper, writer) = (shared.clone(), shared.clone());
         let helper = ReplayHelper {
             shared,
@@ -97,11 +102,7 @@ impl ReplayHelper {
         first.recv().map_err(io::Error::other)??;
         // Threads that answer the kernel must not wait for the pipe.
         std::thread::Builder::new().name("replay-orders".into()).spawn(move || {
-            for order in queue {
-                if writer.pipe.lock().as_mut().is_none_or(|pipe| send(pipe, &order).is_err()) {
-                    writer.waiting.lock().remove(&order.0);
-                }
-            }
+            queue.into_iter().for_each(|(number, order)| writer.write(number, &order));
         })?;
         Ok(helper)
     }
@@ -111,10 +112,19 @@ impl ReplayHelper {
         let _ = self.device.set(device);
     }
 
-    /// Returns whether a thread belongs to the helper.
+    /// Returns whether a thread that waits for a FUSE reply belongs to the helper.
     pub fn has_thread(&self, thread: u32) -> bool {
-        thread != 0
-            && self.shared.threads.iter().any(|known| known.load(Ordering::Acquire) == thread)
+        // The helper makes calls only for pending orders, so most requests need no system call.
+        if thread == 0 || self.shared.waiting.lock().is_empty() {
+            return false;
+        }
+        self.shared.running.lock().as_ref().is_some_and(|it| is_thread_of(it.process.id(), thread))
+    }
+
+    /// Replaces the helper if it does not respond. Call this when it may have been stopped.
+    pub(crate) async fn probe(self: Arc<Self>) {
+        // A helper that has died is restarted in any case.
+        let _ = self.order(Order::Ping).await;
     }
 
     /// Finds out whether replays work here, by reporting a change of `@status/events`. The mount
@@ -142,8 +152,8 @@ impl ReplayHelper {
     /// since.
     pub(crate) fn defect(&self) -> Option<EventsDefect> {
         let unmounted = self.unreachable.lock().is_some().then_some(EventsDefect::Unmounted);
-        let is_silent =
-            self.shared.missed_heartbeats.load(Ordering::Relaxed) >= MISSED_HEARTBEATS_REPORTED;
+        let is_late = |it: &RunningHelper| it.silence.values().any(|it| *it >= SILENCE_REPORTED);
+        let is_silent = self.shared.running.lock().as_ref().is_some_and(is_late);
         is_silent.then_some(EventsDefect::Silent).or(unmounted).or(self.defect.get().copied())
     }
 
@@ -177,8 +187,12 @@ impl ReplayHelper {
 
     async fn execute(&self, command: ReplayCommand) -> Result<(), ReplayError> {
         let device = *self.device.get().ok_or(ReplayError::Refused(Errno::ENODEV))?;
+        self.order(Order::Replay(device, command)).await
+    }
+
+    async fn order(&self, order: Order) -> Result<(), ReplayError> {
         let number = self.shared.last_number.fetch_add(1, Ordering::Relaxed) + 1;
-        let (sender, receiver) = oneshot::channel();
+        let (sender, mut receiver) = oneshot::channel();
         {
             let mut waiting = self.shared.waiting.lock();
             if self.shared.is_stopped.load(Ordering::Acquire) {
@@ -186,8 +200,15 @@ impl ReplayHelper {
             }
             waiting.insert(number, sender);
         }
-        self.orders.send((number, device, command)).map_err(|_| ReplayError::Stopped)?;
-        match receiver.await {
+        self.orders.send((number, order)).map_err(|_| ReplayError::Stopped)?;
+        let reply = loop {
+            if let Ok(reply) = tokio::time::timeout(PING_INTERVAL, &mut receiver).await {
+                break reply;
+            }
+            self.shared.count_silence(number);
+            self.orders.send((UNNUMBERED, Order::Ping)).map_err(|_| ReplayError::Stopped)?;
+        };
+        match reply {
             // `EXDEV`: another mount covers the path. After a failure the caller would invalidate
             // the dentry, which detaches that mount.
             Ok(0 | libc::EXDEV) => Ok(()),
@@ -225,9 +246,9 @@ impl SharedHelper {
     fn keep(&self, started: &mpsc::Sender<io::Result<()>>) {
         while !self.is_stopped.load(Ordering::Acquire) {
             match self.spawn() {
-                Ok((process, replies)) => {
+                Ok(replies) => {
                     let _ = started.send(Ok(()));
-                    self.serve(process, replies);
+                    self.serve(replies);
                 }
                 Err(error) => {
                     if let Err(mpsc::SendError(Err(error))) = started.send(Err(error)) {
@@ -242,50 +263,59 @@ impl SharedHelper {
         }
     }
 
-    fn spawn(&self) -> io::Result<(Child, BufReader<ChildStdout>)> {
+    fn spawn(&self) -> io::Result<BufReader<ChildStdout>> {
         // The helper prints nothing, and must not keep our standard error open.
         let mut process = ROLE.command(&self.mountpoint).stderr(Stdio::null()).spawn()?;
         let mut replies = BufReader::new(process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?);
-        let threads: Vec<u32> = receive(&mut replies).inspect_err(|_| {
+        receive::<(u64, i32)>(&mut replies).inspect_err(|_| {
             // Each failed start would leave a zombie.
             let _ = process.kill().and_then(|()| process.wait());
         })?;
-        for (slot, thread) in self.threads.iter().zip(threads) {
-            slot.store(thread, Ordering::Release);
-        }
-        *self.pipe.lock() = process.stdin.take();
-        Ok((process, replies))
+        // The helper must be recognized before it can get an order.
+        let pipe = process.stdin.take();
+        *self.running.lock() = Some(RunningHelper { process, silence: HashMap::new() });
+        *self.pipe.lock() = pipe;
+        Ok(replies)
     }
 
-    /// Waits for output of the helper, and kills it if its heartbeats stop. Its thread IDs stay
-    /// registered until its output ends, so that their pending requests are not mistaken for a
+    fn write(&self, number: u64, order: &Order) {
+        let mut pipe = self.pipe.lock();
+        // An order that has failed with the last helper must not reach the next one, whose calls
+        // would be mistaken for a program's.
+        let is_wanted = number == UNNUMBERED || self.waiting.lock().contains_key(&number);
+        if is_wanted && pipe.as_mut().is_none_or(|pipe| send(pipe, (number, order)).is_err()) {
+            self.waiting.lock().remove(&number);
+        }
+    }
+
+    /// Counts an interval in which an order has got no reply, and kills a helper that hangs.
+    fn count_silence(&self, number: u64) {
+        let Some(RunningHelper { process, silence }) = &mut *self.running.lock() else { return };
+        let is_killed = silence.values().any(|count| *count >= SILENCE_MAX);
+        let count = silence.entry(number).or_default();
+        *count += 1;
+        if *count == SILENCE_MAX && !is_killed {
+            tracing::warn!("the replay helper process does not respond; killing it");
+            let _ = process.kill();
+        }
+    }
+
+    /// Passes the helper's replies to the waiting tasks until the helper exits. A killed helper
+    /// stays registered until its output ends, so that its pending requests are not mistaken for a
     /// program's.
-    fn wait_for_output(&self, process: &mut Child, replies: &BufReader<ChildStdout>) {
-        let mut output = [PollFd::new(replies.get_ref().as_fd(), PollFlags::POLLIN)];
-        let timeout = PollTimeout::try_from(HEARTBEAT_INTERVAL).unwrap_or(PollTimeout::MAX);
-        while replies.buffer().is_empty()
-            && matches!(poll(&mut output, timeout), Ok(0) | Err(Errno::EINTR))
-        {
-            if self.missed_heartbeats.fetch_add(1, Ordering::Relaxed) + 1 == MISSED_HEARTBEATS_MAX {
-                tracing::warn!("the replay helper process does not respond; killing it");
-                let _ = process.kill();
-            }
-        }
-        self.missed_heartbeats.store(0, Ordering::Relaxed);
-    }
-
-    /// Passes the helper's replies to the waiting tasks until the helper exits.
-    fn serve(&self, mut process: Child, mut replies: BufReader<ChildStdout>) {
-        loop {
-            self.wait_for_output(&mut process, &replies);
-            let Ok((number, errno)) = receive::<(u64, i32)>(&mut replies) else { break };
+    fn serve(&self, mut replies: BufReader<ChildStdout>) {
+        while let Ok((number, errno)) = receive::<(u64, i32)>(&mut replies) {
+            self.running.lock().iter_mut().for_each(|helper| helper.silence.clear());
+            let waiting = self.waiting.lock().remove(&number);
             // The receiver may have been dropped.
-            let _ = self.waiting.lock().remove(&number).map(|waiting| waiting.send(errno));
+            let _ = waiting.map(|waiting| waiting.send(errno));
         }
         *self.pipe.lock() = None;
-        self.threads.iter().for_each(|thread| thread.store(0, Ordering::Release));
+        let ended = self.running.lock().take();
         self.waiting.lock().clear();
-        let _ = (process.kill(), process.wait());
+        if let Some(RunningHelper { mut process, .. }) = ended {
+            let _ = (process.kill(), process.wait());
+        }
         if !self.is_stopped.load(Ordering::Acquire) {
             tracing::warn!("the replay helper process died; restarting it");
         }

@@ -276,24 +276,28 @@ impl<'a> RunningMount<'a> {
     }
 
     /// Forwards heartbeats to the guard and systemd, and restarts the guard whenever it is killed.
+    /// Probes the replay helper after each SIGCHLD, which also reports that a child was stopped.
     async fn keep_guarded(
         &self,
         guard: &mut Guard,
         heartbeats: &mut watch::Receiver<Heartbeat>,
         shown: &mut String,
     ) -> Infallible {
-        let Ok(mut child_ended) = signal(SignalKind::child()) else {
+        let Ok(mut child_changed) = signal(SignalKind::child()) else {
             return std::future::pending().await;
         };
+        let ServingMount { served, client, .. } = &self.kernel.mount;
+        let hang_limit = || Some(HANG_LIMIT.max(client.negotiated_timeout()));
+        served.probe_helper();
+        guard.expect_heartbeat(hang_limit());
         let mut has_failed = false;
         loop {
             tokio::select! {
                 // A failed start of the guard may raise SIGCHLD too. To avoid a busy loop, retry
                 // only at the next heartbeat.
-                _ = child_ended.recv(), if !has_failed => {}
-                Ok(()) = heartbeats.changed() => {
-                    let timeout = self.kernel.mount.client.negotiated_timeout();
-                    guard.expect_heartbeat(Some(HANG_LIMIT.max(timeout)));
+                _ = child_changed.recv(), if !has_failed => served.probe_helper(),
+                Ok(()) = heartbeats.changed(), if has_failed || service_manager::is_present() => {
+                    guard.expect_heartbeat(hang_limit());
                     let heartbeat = heartbeats.borrow().clone();
                     health::show(&heartbeat, shown);
                 }
@@ -308,6 +312,7 @@ impl<'a> RunningMount<'a> {
             match started {
                 Ok(new) => {
                     (*guard, has_failed) = (new, false);
+                    guard.expect_heartbeat(hang_limit());
                     tracing::warn!("restarted the guard process, which was killed");
                 }
                 Err(_) if has_failed => {}
