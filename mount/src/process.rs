@@ -21,6 +21,7 @@ mod take_over;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Context;
 use znodefs::program::log;
@@ -34,6 +35,9 @@ use plan::MountPlan;
 use running::RunningMount;
 use stop_signals::StopSignals;
 use take_over::successor;
+
+/// How long an idle thread of the runtime's blocking pool stays.
+const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// Runs the program and returns its exit status. It also runs as `mount.znodefs` for mount(8), and
 /// starts itself as guard and as replay helper.
@@ -100,7 +104,7 @@ fn run_plan(plan: &MountPlan, readiness: Readiness) -> ExitCode {
         // replica needs more threads, since it also serves other clients.
         runtime.worker_threads(1);
     }
-    let runtime = match runtime.enable_all().build() {
+    let runtime = match runtime.thread_keep_alive(THREAD_KEEP_ALIVE).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return readiness.failed(&format!("cannot start the runtime: {error}")),
     };

@@ -1,19 +1,20 @@
 //! Processes under test. Their output goes to a file, and they are killed when their guard is
 //! dropped or the test's thread ends.
 
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::deadline::wait_for;
+use crate::deadline::{pause, wait_for};
 
 /// How many bytes at the end of the output a failed test shows.
 const LOG_TAIL_SHOWN: usize = 8192;
@@ -32,6 +33,20 @@ fn has_running_thread(pid: u32) -> bool {
         stat.rsplit_once(") ")?.1.chars().next()
     });
     !states.into_iter().all(|state| "TtZX".contains(state))
+}
+
+fn threads_of(pid: u32) -> impl Iterator<Item = PathBuf> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
+    threads.into_iter().flatten().flatten().map(|thread| thread.path())
+}
+
+fn status_of(thread: impl AsRef<Path>, key: &str) -> Option<u64> {
+    let status = text_of(&thread.as_ref().join("status"));
+    status.lines().find_map(|line| line.strip_prefix(key))?.trim().parse().ok()
+}
+
+fn context_switches(thread: &Path) -> Option<u64> {
+    status_of(thread, "voluntary_ctxt_switches:")
 }
 
 fn text_of(file: &Path) -> String {
@@ -81,14 +96,31 @@ impl Process {
 
     /// Returns how often its threads have waited for something.
     pub fn context_switches(&self) -> u64 {
-        let threads = std::fs::read_dir(format!("/proc/{}/task", self.pid()));
-        let of_thread = |thread: std::fs::DirEntry| {
-            let status = std::fs::read_to_string(thread.path().join("status")).ok()?;
-            let line =
-                status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
-            line?.trim().parse::<u64>().ok()
+        threads_of(self.pid()).filter_map(|thread| context_switches(&thread)).sum()
+    }
+
+    /// Returns the directories in `/proc` of its threads and those of its children.
+    pub fn threads_with_children(&self) -> Vec<PathBuf> {
+        let is_child =
+            |pid: &u32| status_of(format!("/proc/{pid}"), "PPid:") == Some(self.pid().into());
+        let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        let children = all.filter_map(|it| it.file_name().to_str()?.parse().ok()).filter(is_child);
+        children.chain([self.pid()]).flat_map(threads_of).collect()
+    }
+
+    /// Returns how often these threads wait for something per second, over at least `period`.
+    #[allow(clippy::disallowed_methods, reason = "a rate in real time")]
+    pub fn wakeups_per_second(&self, period: Duration) -> f64 {
+        let count = || {
+            let threads = self.threads_with_children().into_iter();
+            threads.filter_map(|thread| context_switches(&thread).map(|count| (thread, count)))
         };
-        threads.into_iter().flatten().flatten().filter_map(of_thread).sum()
+        let start = Instant::now();
+        let before: HashMap<_, _> = count().collect();
+        pause(period);
+        let new =
+            count().map(|(thread, count)| count.saturating_sub(*before.get(&thread).unwrap_or(&0)));
+        new.sum::<u64>() as f64 / start.elapsed().as_secs_f64()
     }
 
     /// Returns the finished lines of the output, or all of it once the process is known to have ended.

@@ -34,7 +34,6 @@ use super::daemon::start_logging;
 use super::kernel_mount::{self, MountIdentity, MountRequest};
 use crate::caller::mounts::{detach_unless_automounted, mounts_at};
 use crate::kernel::system::{Role, pidfd_open, receive, send};
-use watchdog::Watchdog;
 
 pub(crate) const ROLE: Role = Role(c"znode-guard");
 
@@ -195,14 +194,11 @@ pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
     let session =
         Arc::new(GuardSession { mountpoint: (&arguments[2]).into(), ..GuardSession::default() });
     let command_loop = session.clone();
-    let command_loop = std::thread::spawn(move || command_loop.serve_commands());
+    let command_loop = std::thread::spawn(move || command_loop.serve_commands(guarded));
     match death {
         Ok(death) => {
             let mut death = [PollFd::new(death.as_fd(), PollFlags::POLLIN)];
-            let tick = service_manager::is_present().then_some(watchdog::TICK_MS);
-            while poll(&mut death, tick) != Ok(1) {
-                session.watchdog.tick(guarded, session.armed.get());
-            }
+            while poll(&mut death, PollTimeout::NONE) != Ok(1) {}
         }
         // Linux before 5.3 has no pidfd, so only EOF on the pipe shows that the mount process has
         // died.
@@ -214,7 +210,6 @@ pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
 
 #[derive(Default)]
 struct GuardSession {
-    watchdog: Watchdog,
     mountpoint: PathBuf,
     /// The mount to protect.
     armed: OnceLock<MountIdentity>,
@@ -222,10 +217,12 @@ struct GuardSession {
 
 impl GuardSession {
     /// Executes commands until the pipe is closed, or ends the process.
-    fn serve_commands(&self) -> io::Result<()> {
+    fn serve_commands(&self, guarded: Pid) -> io::Result<()> {
+        // The buffer of `io::stdin` would hide commands from poll(2).
+        let mut commands = File::from(io::stdin().as_fd().try_clone_to_owned()?);
         send(&mut io::stdout(), Ok::<(), String>(()))?;
         loop {
-            let result: Result<(), String> = match receive(&mut io::stdin())? {
+            let result: Result<(), String> = match receive(&mut commands)? {
                 GuardRequest::Arm(identity) => {
                     self.armed.set(identity).map_err(|_| "armed twice".into())
                 }
@@ -237,7 +234,9 @@ impl GuardSession {
                     continue;
                 }
                 GuardRequest::Heartbeat(limit) => {
-                    self.watchdog.reset(limit);
+                    if let Some(limit) = limit {
+                        watchdog::watch(commands.as_fd(), limit, guarded, self.armed.get());
+                    }
                     continue;
                 }
                 GuardRequest::Disarm => std::process::exit(0),
@@ -338,7 +337,6 @@ mod tests {
         let session = GuardSession {
             mountpoint: directory.path().to_owned(),
             armed: MountIdentity { id: 0, device: (0, 0) }.into(),
-            ..GuardSession::default()
         };
         session.clean_up(Pid::this());
         assert!(directory.path().is_dir());

@@ -8,26 +8,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::timeout;
 use znodefs::client::Client;
 use znodefs::program::service_manager;
 
 use super::plan::MountPlan;
 use crate::fuse::Served;
+use crate::kernel::system::sleep_on_timerfd;
 use metrics::Metrics;
 use report::Reporter;
 
+/// The time between two health checks, and that while the mount is connected and nothing changes.
 const INTERVAL: Duration = Duration::from_secs(1);
+const STEADY_INTERVAL: Duration = Duration::from_secs(5);
 
 const POSTPONED: &str =
     "other users get access only after a restart of the mount: a reload cannot add allow_other";
 
 /// A heartbeat, with the mount's status line and problems. Each health check sends one, unless the
-/// FUSE thread is stuck.
-#[derive(Clone, Default)]
+/// FUSE thread may be stuck.
+#[derive(Clone, Default, PartialEq)]
 pub(super) struct Heartbeat {
     pub line: String,
     problems: Vec<String>,
+    is_connected: bool,
 }
 
 impl Heartbeat {
@@ -44,7 +47,8 @@ impl Heartbeat {
             (condition.waiting > 0).then(|| format!("waiting calls: {}", condition.waiting)),
         );
         parts.extend(condition.problems.iter().cloned());
-        Heartbeat { line: parts.join("; "), problems: condition.problems }
+        let is_connected = condition.has_quorum && !condition.is_early;
+        Heartbeat { line: parts.join("; "), problems: condition.problems, is_connected }
     }
 }
 
@@ -64,7 +68,7 @@ pub(super) fn start(
     if let Some(reporter) = reporter {
         tokio::spawn(reporter.keep_updated(heartbeats.clone()));
     }
-    let interval = service_manager::watchdog_timeout().map_or(INTERVAL, |it| INTERVAL.min(it / 4));
+    let interval_max = watchdog_interval().unwrap_or(Duration::MAX);
     tokio::spawn(async move {
         let mut current = None;
         let mut states = client.state_changes();
@@ -73,10 +77,18 @@ pub(super) fn start(
             let closed = port.as_mut().and_then(|port| port.open(&metrics));
             served.set_problems_of_process(closed.into_iter().chain(postponed.clone()).collect());
             let before = std::mem::replace(&mut current, served.current_request());
-            if current.is_none() || current != before {
-                sender.send_replace(Heartbeat::of(&served, &client));
+            let mut is_steady = current.is_none() && port.iter().all(metrics::Port::is_open);
+            // A busy thread counts as alive only once it has moved on to another request.
+            if current.is_none() || before.is_some() && current != before {
+                let heartbeat = Heartbeat::of(&served, &client);
+                is_steady &= heartbeat.is_connected && heartbeat == *sender.borrow();
+                sender.send_replace(heartbeat);
             }
-            let _ = timeout(interval, states.changed()).await;
+            let interval = if is_steady { STEADY_INTERVAL } else { INTERVAL };
+            tokio::select! {
+                () = sleep_on_timerfd(interval.min(interval_max)) => {}
+                Ok(()) = states.changed() => {}
+            }
         }
     });
     heartbeats
@@ -88,9 +100,14 @@ pub(super) fn show(heartbeat: &Heartbeat, shown: &mut String) {
         service_manager::status(&heartbeat.line);
         shown.clone_from(&heartbeat.line);
     }
-    // A successor that `systemctl reload` has started is not told whether the unit has
-    // `WatchdogSec=`, so it always pings.
-    if service_manager::watchdog_timeout().is_some() || service_manager::is_reload() {
+    if watchdog_interval().is_some() {
         service_manager::alive();
     }
+}
+
+/// Returns how often systemd must be pinged. A successor that `systemctl reload` has started is not
+/// told whether the unit has `WatchdogSec=`, so it assumes a short one.
+fn watchdog_interval() -> Option<Duration> {
+    let known = service_manager::watchdog_timeout().map(|timeout| timeout / 4);
+    known.or(service_manager::is_reload().then_some(INTERVAL))
 }

@@ -5,12 +5,13 @@ mod losses;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::{Background, Server, WireClient, Znoded, binary, free_port, wait_until};
 
-use crate::{LIMIT, Place, process, send};
+use crate::{LIMIT, Place, process, processes, send};
 
 fn metrics(port: u16) -> Option<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
@@ -105,6 +106,37 @@ fn a_stopped_helper_is_reported_and_replaced_and_its_events_arrive() {
     wait_until("it is reported", LIMIT, || events().starts_with("delayed"));
     watcher.wait_for("new");
     assert_eq!(events(), "all\n");
+}
+
+#[test]
+fn a_stopped_helper_is_replaced_although_it_has_no_work() {
+    let server = Znoded::start();
+    let mut mount = server.mount(&[]);
+    mount.process().wait_for_log("mounted");
+    mount.sh("ls").ok();
+    let stopped = process("znode-replay", &mount);
+    send(stopped, Signal::SIGSTOP);
+    mount.process().wait_for_log("does not respond; killing it");
+    let is_replaced = || processes("znode-replay", &mount).iter().any(|new| *new != stopped);
+    wait_until("it is replaced", LIMIT, is_replaced);
+}
+
+#[test]
+fn an_idle_mount_has_few_threads_and_rarely_wakes() {
+    let server = Znoded::start();
+    let mut service = Service::start("znode-mount", &format!("-f {} mnt", server.address()));
+    service.reports("READY=1");
+    let script = "mkdir $(seq 20); exec 3>lock 4>removed; flock 3; rm removed
+        exec inotifywait -mr -e create --format %w%f .";
+    let user = Background::start(&service.place.mountpoint, script);
+    user.wait_for("Watches established.");
+    server.mount(&[]).sh("for n in $(seq 20); do touch $n/new & done; wait").ok();
+    user.wait_for("./20/new");
+    // A busy machine only delays timers, and the end of the work above.
+    let mount = service.program.process();
+    wait_until("it has few threads", LIMIT, || mount.threads_with_children().len() <= 14);
+    let is_quiet = || mount.wakeups_per_second(Duration::from_secs(5)) <= 2.0;
+    wait_until("it is quiet", 3 * LIMIT, is_quiet);
 }
 
 #[test]

@@ -3,46 +3,63 @@
 //! The timer of `WatchdogSec=` would also run out while a virtual machine is paused, and after a
 //! rollback to a release that sends no pings. The guard counts only time in which it runs itself.
 
+use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
+use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getppid};
-use parking_lot::Mutex;
 use znodefs::program::service_manager;
 
 use crate::process::kernel_mount::MountIdentity;
 
-pub(super) const TICK_MS: u16 = 1000;
-/// The seconds between the steps against a hung mount: notify systemd, send SIGKILL, force the
+/// The most that a pause of the machine counts. It exceeds the time between two heartbeats, so that
+/// only those wake the guard.
+const STEP: Duration = Duration::from_secs(6);
+/// The time between the measures against a hung mount: notify systemd, send SIGKILL, force the
 /// unmount.
-const GRACE: u64 = 5;
+const GRACE: Duration = Duration::from_secs(5);
 
-/// A countdown in seconds to the forced unmount, which each heartbeat resets; 0 while disabled.
-#[derive(Default)]
-pub(super) struct Watchdog(Mutex<u64>);
-
-impl Watchdog {
-    pub(super) fn reset(&self, limit: Option<Duration>) {
-        *self.0.lock() = limit.map_or(0, |limit| limit.as_secs() + 2 * GRACE);
+/// Waits for the next command of the mount process, and ends the process if none comes within
+/// `limit`.
+pub(super) fn watch(
+    commands: BorrowedFd<'_>,
+    limit: Duration,
+    process: Pid,
+    mount: Option<&MountIdentity>,
+) {
+    let hangs_for = |time| is_silent(commands, time) && getppid() == process;
+    if !hangs_for(limit) {
+        return;
     }
+    tracing::error!(%process, "the mount process hangs; asking systemd to restart it");
+    service_manager::hung();
+    if !hangs_for(GRACE) {
+        return;
+    }
+    // Kill the process ourselves: systemd may itself be blocked on the hung mount.
+    let _ = kill(process, Signal::SIGKILL);
+    if hangs_for(GRACE)
+        && let Some(place) = mount.and_then(|mount| mount.locate())
+    {
+        // The process has survived SIGKILL: one of its threads is blocked in the kernel behind an
+        // unanswered FUSE request. MNT_FORCE aborts that request.
+        let _ = umount2(&place, MntFlags::MNT_FORCE | MntFlags::UMOUNT_NOFOLLOW);
+    }
+}
 
-    pub(super) fn tick(&self, process: Pid, mount: Option<&MountIdentity>) {
-        let mut ticks = self.0.lock();
-        let Some(left) = ticks.checked_sub(1).filter(|_| getppid() == process) else { return };
-        *ticks = left;
-        if left == 2 * GRACE {
-            tracing::error!(%process, "the mount process hangs; asking systemd to restart it");
-            service_manager::hung();
-        } else if left == GRACE {
-            // Kill the process ourselves: systemd may itself be blocked on the hung mount.
-            let _ = kill(process, Signal::SIGKILL);
-        } else if left == 0
-            && let Some(place) = mount.and_then(|mount| mount.locate())
-        {
-            // The process has survived SIGKILL: one of its threads is blocked in the kernel behind
-            // an unanswered FUSE request. MNT_FORCE aborts that request.
-            let _ = umount2(&place, MntFlags::MNT_FORCE | MntFlags::UMOUNT_NOFOLLOW);
+/// Waits for input or its end, and returns whether `time` has passed without either.
+fn is_silent(pipe: BorrowedFd<'_>, mut time: Duration) -> bool {
+    while !time.is_zero() {
+        let step = time.min(STEP);
+        let timeout = PollTimeout::try_from(step).unwrap_or(PollTimeout::MAX);
+        match poll(&mut [PollFd::new(pipe, PollFlags::POLLIN)], timeout) {
+            Ok(0) => time -= step,
+            Err(Errno::EINTR) => {}
+            _ => return false,
         }
     }
+    true
 }

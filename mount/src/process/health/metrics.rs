@@ -101,6 +101,10 @@ impl Port {
         Port { address, failures: Some(0) }
     }
 
+    pub(super) fn is_open(&self) -> bool {
+        self.failures.is_none()
+    }
+
     /// Starts serving metrics, unless the port is already open. Returns an error message once
     /// several attempts have failed.
     pub(super) fn open(&mut self, metrics: &Arc<Metrics>) -> Option<String> {
