@@ -18,7 +18,7 @@ use system::{Kind, System};
 
 const USAGE: &str = "\
 usage: scripts/bench fleet [OPTION]...
-  --mounts N,...      numbers of real mounts [default: 2,10,100,1000]; 0 for none
+  --mounts N,...      numbers of real mounts [default: 2,10,100, and 1000 on znoded]; 0 for none
   --sessions N,...    numbers of sessions that behave like mounts [default: 10,10000]; 0 for none
   --waiters N,...     numbers of waiters for one flock [default: 10,500]
   --systems NAME,...  znoded, znoded-tls, zookeeper, zookeeper-tls [default: all]
@@ -26,7 +26,7 @@ usage: scripts/bench fleet [OPTION]...
   --programs DIR      the directory of znoded and znode-mount [default: this build]";
 
 struct Options {
-    mounts: Vec<usize>,
+    mounts: Option<Vec<usize>>,
     sessions: Vec<usize>,
     waiters: Vec<usize>,
     systems: Vec<Kind>,
@@ -42,7 +42,7 @@ fn parse_systems(names: &str) -> Result<Vec<Kind>> {
 
 fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options> {
     let mut options = Options {
-        mounts: vec![2, 10, 100, 1000],
+        mounts: None,
         sessions: vec![10, 10_000],
         waiters: vec![10, 500],
         systems: parse_systems("znoded,znoded-tls,zookeeper,zookeeper-tls")?,
@@ -55,7 +55,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options> {
             numbers.map(str::parse).collect::<Result<Vec<usize>, _>>()
         };
         match option.as_str() {
-            "--mounts" => options.mounts = numbers()?,
+            "--mounts" => options.mounts = Some(numbers()?),
             "--sessions" => options.sessions = numbers()?,
             "--waiters" => options.waiters = numbers()?,
             "--systems" => options.systems = parse_systems(&value)?,
@@ -64,7 +64,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options> {
             _ => bail!("{USAGE}"),
         }
     }
-    if options.mounts.contains(&1) {
+    if options.mounts.iter().any(|numbers| numbers.contains(&1)) {
         bail!("invalid number of mounts '1': a fleet has at least two");
     }
     Ok(options)
@@ -74,10 +74,16 @@ pub fn run() -> Result<()> {
     let options = parse(std::env::args().skip(2))?;
     znodefs::program::descriptors::raise_limit();
     let waiters = &options.waiters;
-    print_table("mounts", &options, &options.mounts, |system, count, column| {
+    let sizes = |kind: Kind| match &options.mounts {
+        Some(numbers) => numbers.clone(),
+        None if kind.is_znoded => vec![2, 10, 100, 1000],
+        // ZooKeeper sends each change to every mount, so the work grows with the square.
+        None => vec![2, 10, 100],
+    };
+    print_table("mounts", &options, sizes, |system, count, column| {
         mounts::measure(system, count, waiters, column)
     });
-    print_table("sessions", &options, &options.sessions, sessions::measure);
+    print_table("sessions", &options, |_| options.sessions.clone(), sessions::measure);
     Ok(())
 }
 
@@ -85,24 +91,21 @@ pub fn run() -> Result<()> {
 fn print_table(
     unit: &str,
     options: &Options,
-    sizes: &[usize],
+    sizes: impl Fn(Kind) -> Vec<usize>,
     measure: impl Fn(System, usize, &mut Column) -> Result<()>,
 ) {
-    let of_kind = |kind: &Kind| sizes.iter().map(|size| (*kind, *size)).collect::<Vec<_>>();
+    let of_kind = |&kind: &Kind| sizes(kind).into_iter().map(move |size| (kind, size));
     let cases: Vec<_> = options.systems.iter().flat_map(of_kind).collect();
     let heading = |(kind, size): &(Kind, usize)| format!("{}, {size}", kind.name());
     let mut columns = vec![Column::new(); cases.len()];
     for round in 1..=options.rounds {
         for (case @ (kind, size), column) in cases.iter().zip(&mut columns) {
             eprintln!("round {round}: {} {unit}", heading(case));
-            let mut rows = Column::new();
             // The harness panics if an overloaded server does not answer.
-            let run = AssertUnwindSafe(|| measure(System::start(*kind)?, *size, &mut rows));
+            let run = AssertUnwindSafe(|| measure(System::start(*kind)?, *size, column));
             if let Ok(Err(error)) = catch_unwind(run) {
                 eprintln!("  failed: {error:#}");
             }
-            rows.iter().for_each(|(label, value)| eprintln!("  {label}: {}", number(*value)));
-            column.append(&mut rows);
         }
     }
     let mut labels = Vec::new();
@@ -122,7 +125,9 @@ fn print_table(
 }
 
 fn add(column: &mut Column, label: &str, value: f64) {
-    column.push((label.into(), value.max(0.0)));
+    let value = value.max(0.0);
+    eprintln!("  {label}: {}", number(value));
+    column.push((label.into(), value));
 }
 
 /// Formats the median of a row, with the range if the rounds differ.

@@ -9,14 +9,19 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
+use znodefs_tests::deadline::Deadline;
 use znodefs_tests::{Directory, Process, binary, wait_for};
 
 use crate::tls::Certificates;
 
-/// The mounts that start at the same time.
+/// The mounts that start or stop at the same time.
 const AT_ONCE: usize = 8;
 
 const LIMIT: Duration = Duration::from_secs(60);
+
+/// Real hosts do not take processor time from the servers. At equal priority, hundreds of mounts
+/// starve the servers until the quorum is lost, and their retries then keep it from returning.
+const NICENESS: &str = "10";
 
 /// Removes the mounts below `$1` that are left when this program has ended, in whatever way.
 const CLEANUP: &str = r#"
@@ -61,7 +66,8 @@ impl Hosts {
             }
             if number < count {
                 let mountpoint = all.directory.subdirectory(&number.to_string());
-                let mut command = Command::new(binary("znode-mount"));
+                let mut command = Command::new("nice");
+                command.args(["-n", NICENESS]).arg(binary("znode-mount"));
                 if let Some(tls) = tls {
                     command.args(["-o", &tls.mount_options(number)?]);
                 }
@@ -71,6 +77,19 @@ impl Hosts {
             }
         }
         Ok(all)
+    }
+
+    /// Unmounts all, which closes their sessions.
+    pub fn stop(mut self) -> Result<()> {
+        while !self.is_empty() {
+            let rest = self.len().saturating_sub(AT_ONCE);
+            let stopping = self.hosts.split_off(rest);
+            stopping.iter().for_each(|host| host.process.signal(Signal::SIGTERM));
+            for Host { mut process, .. } in stopping {
+                process.wait(LIMIT).with_context(|| process.log_text())?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -85,8 +104,9 @@ impl Deref for Hosts {
 impl Drop for Hosts {
     fn drop(&mut self) {
         self.hosts.iter().for_each(|host| host.process.signal(Signal::SIGTERM));
+        let deadline = Deadline::after(LIMIT);
         for mut host in self.hosts.drain(..) {
-            host.process.wait(LIMIT);
+            host.process.wait(deadline.remaining());
         }
         // Waiting closes its input.
         let _ = self.cleanup.wait();

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use nix::sys::signal::Signal;
 use znodefs::wire::Request;
 use znodefs_tests::process::die_with_this_thread;
 use znodefs_tests::{Spread, WireClient, wait_for};
@@ -21,7 +22,7 @@ use crate::fleet::{Column, add, milliseconds};
 /// How long a repeated operation is measured.
 const PERIOD: Duration = Duration::from_secs(2);
 
-const LIMIT: Duration = Duration::from_secs(120);
+const LIMIT: Duration = Duration::from_secs(60);
 
 /// The number of threads that act for the hosts.
 const THREADS: usize = 8;
@@ -29,7 +30,7 @@ const THREADS: usize = 8;
 const SERVERS: [u8; 3] = [1, 2, 3];
 
 struct Fleet {
-    // The servers end first: ZooKeeper would tell every mount of the end of every other.
+    // After a failure the servers end first, since they may be overloaded.
     system: System,
     mounts: Hosts,
 }
@@ -59,7 +60,9 @@ impl Cost {
 pub fn measure(system: System, count: usize, waiters: &[usize], column: &mut Column) -> Result<()> {
     system.create_tree(count);
     let servers = system.servers.connect_string();
+    let start = Instant::now();
     let mounts = Hosts::start(&servers, count, system.tls.as_ref())?;
+    add(column, "starting all, s", start.elapsed().as_secs_f64());
     let mut fleet = Fleet { mounts, system };
     each(&fleet.mounts, |host, mount| {
         fs::read(mount.join(format!("hosts/{host}/status")))?;
@@ -81,7 +84,11 @@ pub fn measure(system: System, count: usize, waiters: &[usize], column: &mut Col
     let killed = fleet.failover("leader killed", Leader::Dies, &fleet.requests()?, column)?;
     fleet.system.servers.start_again(killed);
     let requests = fleet.register_and_read()?;
-    fleet.failover("leader killed while busy", Leader::Dies, &requests, column).map(drop)
+    fleet.failover("leader killed while busy", Leader::Dies, &requests, column)?;
+    let start = Instant::now();
+    fleet.mounts.stop()?;
+    add(column, "stopping all, s", start.elapsed().as_secs_f64());
+    Ok(())
 }
 
 /// Does something on every mount.
@@ -196,7 +203,12 @@ impl Fleet {
     fn shared_file(&mut self, column: &mut Column) -> Result<()> {
         const ROUNDS: usize = 5;
         let mut command = Command::new("inotifywait");
-        command.args(["--monitor", "--event=close_write"]);
+        command.args([
+            "--monitor",
+            "--event=close_write",
+            "--timeout",
+            &LIMIT.as_secs().to_string(),
+        ]);
         command.args(self.mounts.iter().map(|mount| mount.join("etc")));
         die_with_this_thread(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
         let mut watcher = command.spawn().context("cannot start inotifywait")?;
@@ -265,6 +277,12 @@ impl Fleet {
             thread::sleep(PERIOD);
             let handovers = count.load(Ordering::Relaxed) - before;
             is_over.store(true, Ordering::Relaxed);
+            let have_ended = || threads.iter().all(|it| it.is_finished()).then_some(());
+            if wait_for(LIMIT, have_ended).is_none() {
+                // flock(2) waits out any outage, but fails when its mount ends.
+                mounts.iter().for_each(|mount| mount.process.signal(Signal::SIGTERM));
+                bail!("the lock does not change hands");
+            }
             threads.into_iter().try_for_each(|thread| thread.join().expect("no panic"))?;
             Ok(handovers as f64 / PERIOD.as_secs_f64())
         })
