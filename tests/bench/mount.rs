@@ -5,6 +5,7 @@
 //! changes. Prints medians, and writes `target/bench/mount.csv` and `target/bench/mount.svg`.
 
 mod chart;
+mod idle;
 pub mod memory_fs;
 mod round_trips;
 mod take_over;
@@ -30,6 +31,7 @@ const USAGE: &str = "usage: scripts/bench mount [OPTION...] [ZNODE-MOUNT...]
                 --znodes=100000,1000000 --cache-time=24 (seconds; a mount's default is 240)
   --round-trips only the round trips of commands, and their times with distant servers. With
                 --servers=plain,production (or zookeeper) --delays=1,20 (ms) --rounds=3 --rows=TEXT
+  --idle        only the threads and wake-ups of idle mounts
   ZNODE-MOUNT   other builds of znode-mount to compare";
 
 /// The root of the files to search.
@@ -81,6 +83,9 @@ struct Subject {
 
 pub fn run() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(2).collect();
+    if arguments == ["--idle"] {
+        return idle::measure();
+    }
     let (flags, others): (Vec<_>, Vec<_>) =
         arguments.iter().map(String::as_str).partition(|argument| argument.starts_with('-'));
     let mut trips = round_trips::Options::default();
