@@ -126,17 +126,21 @@ fn an_idle_mount_has_few_threads_and_rarely_wakes() {
     let server = Znoded::start();
     let mut service = Service::start("znode-mount", &format!("-f {} mnt", server.address()));
     service.reports("READY=1");
-    let script = "mkdir $(seq 20); exec 3>lock 4>removed; flock 3; rm removed
-        exec inotifywait -mr -e create --format %w%f .";
+    let script = "mkdir $(seq 20); exec 3>lock; flock 3; touch removed@eph
+        exec inotifywait -m -e create,delete_self --format '%w%f %e' removed@eph $(seq 20)";
     let user = Background::start(&service.place.mountpoint, script);
     user.wait_for("Watches established.");
+    let removed = std::fs::File::open(service.place.mountpoint.join("removed@eph")).unwrap();
+    service.place.sh("rm mnt/removed").ok();
     server.mount(&[]).sh("for n in $(seq 20); do touch $n/new & done; wait").ok();
-    user.wait_for("./20/new");
+    user.wait_for("20/new CREATE");
     // A busy machine only delays timers, and the end of the work above.
     let mount = service.program.process();
     wait_until("it has few threads", LIMIT, || mount.threads_with_children().len() <= 14);
     let is_quiet = || mount.wakeups_per_second(Duration::from_secs(5)) <= 2.0;
     wait_until("it is quiet", 3 * LIMIT, is_quiet);
+    drop(removed);
+    user.wait_for("removed@eph DELETE_SELF");
 }
 
 #[test]
