@@ -288,11 +288,14 @@ impl Fleet {
         })
     }
 
-    /// Each host registers in one directory and reads 100 files. Returns their requests 3 s later.
+    /// Each host registers and reads 100 files. Returns their requests 3 s later.
     fn register_and_read(&self) -> Result<Vec<f64>> {
         let others = self.mounts.len().min(100);
         each(&self.mounts, |host, mount| {
-            fs::write(mount.join(format!("members/up-{host}@eph")), "up\n")?;
+            // A mount replays each later registration in its directory. With a single directory,
+            // one machine would make half a million replays for 1000 hosts.
+            let directory = if host < others { "members".into() } else { format!("hosts/{host}") };
+            fs::write(mount.join(format!("{directory}/up-{host}@eph")), "up\n")?;
             let read = |other| fs::read(mount.join(format!("hosts/{other}/status"))).map(drop);
             Ok((0..others).try_for_each(read)?)
         })?;
