@@ -15,18 +15,21 @@ mod system;
 mod workload;
 
 use std::num::NonZeroU64;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use tokio::runtime::Runtime;
 use znodefs_tests::SlowDisks;
+use znodefs_tests::zookeeper::DEBIAN_JARS;
 
 use crate::elections::Elections;
 use crate::tls::Certificates;
 use measurements::Measurement;
 use results::{Results, Unit};
 use system::System;
+use workload::Load;
 
 /// The amount of work.
 #[derive(Clone, Debug)]
@@ -37,6 +40,8 @@ pub struct Settings {
     pub reads: Vec<u64>,
     /// The duration of a measurement of throughput. It must span snapshots and garbage collections.
     pub duration: Duration,
+    /// The clients that measure throughput.
+    pub load: Load,
     /// The sessions that are opened, and notified of a change.
     pub sessions: usize,
     /// The size of the tree in the last measurement.
@@ -55,6 +60,7 @@ const SHORT: Settings = Settings {
     rounds: 3,
     reads: Vec::new(),
     duration: Duration::from_secs(10),
+    load: Load::DEFAULT,
     sessions: 1000,
     znodes: 100_000,
     failure_interval: Duration::from_secs(4),
@@ -65,14 +71,18 @@ const SHORT: Settings = Settings {
 
 struct Arguments {
     settings: Settings,
-    /// The class path of a second version of ZooKeeper.
-    jars: Option<String>,
+    /// Other builds of `znoded`.
+    beside: Vec<PathBuf>,
+    /// The class path of each version of ZooKeeper.
+    jars: Vec<String>,
+    only: Option<Measurement>,
     update_docs: bool,
 }
 
 fn arguments() -> Result<Arguments> {
     let mut settings = Settings { reads: vec![0, 50, 90, 100], ..SHORT };
-    let (mut jars, mut update_docs) = (None, false);
+    let (mut jars, mut update_docs) = (vec![DEBIAN_JARS.to_string()], false);
+    let (mut beside, mut only) = (Vec::new(), None);
     let mut given = std::env::args().skip(2);
     while let Some(argument) = given.next() {
         let mut value = || given.next().with_context(|| format!("{argument} requires a value"));
@@ -98,29 +108,47 @@ fn arguments() -> Result<Arguments> {
                 let seconds: NonZeroU64 = value()?.parse().context("--seconds")?;
                 settings.duration = Duration::from_secs(seconds.get());
             }
+            "--reads" => {
+                let reads: Result<_, _> = value()?.split(',').map(str::parse).collect();
+                settings.reads = reads.context("--reads takes percentages, such as 0,100")?;
+            }
+            "--only" => {
+                only = Some(match value()?.as_str() {
+                    "throughput" => Measurement::Throughput,
+                    "writers" => Measurement::Writers,
+                    other => bail!("--only {other}: expected throughput or writers"),
+                })
+            }
+            "--heavy" => settings.load = Load::HEAVY,
+            "--beside" => beside.push(value()?.into()),
+            "--no-zookeeper-3.8" => jars.retain(|jars| jars != DEBIAN_JARS),
             "--tls" => settings.has_tls = true,
             "--update-docs" => update_docs = true,
-            other if other.starts_with("--jars=") => jars = Some(other["--jars=".len()..].into()),
+            other if other.starts_with("--jars=") => jars.push(other["--jars=".len()..].into()),
             other => bail!("unknown argument '{other}', see scripts/bench --help"),
         }
     }
-    if update_docs && settings.sync_delay_ms > 0 {
-        bail!("--update-docs writes the tables without a delay: leave out --sync-delay");
+    if update_docs && (settings.sync_delay_ms > 0 || only.is_some()) {
+        bail!(
+            "--update-docs writes whole tables without a delay: leave out --sync-delay and --only"
+        );
     }
-    Ok(Arguments { settings, jars, update_docs })
+    Ok(Arguments { settings, beside, jars, only, update_docs })
 }
 
 pub fn run() -> Result<()> {
-    let Arguments { settings, jars, update_docs } = arguments()?;
+    let Arguments { settings, beside, jars, only, update_docs } = arguments()?;
     let runtime = Runtime::new()?;
     let mut results = Results::default();
-    idle_server::measure(&runtime, &settings, &mut results)?;
+    if only.is_none() {
+        idle_server::measure(&runtime, &settings, &mut results)?;
+    }
     let tls = settings.has_tls.then(Certificates::create).transpose()?.map(Rc::new);
     let disks = (settings.sync_delay_ms > 0).then(SlowDisks::build);
     if let Some(disks) = &disks {
         disks.slow_down_all(Duration::from_millis(settings.sync_delay_ms));
     }
-    let mut systems = System::start_all(jars, &settings, tls, disks.as_ref());
+    let mut systems = System::start_all(beside, jars, &settings, tls, disks.as_ref());
     for system in &mut systems {
         results.add_system(system);
         measurements::warm_up(&runtime, system)?;
@@ -128,7 +156,7 @@ pub fn run() -> Result<()> {
     let watching: Vec<Elections> =
         systems.iter().map(System::addresses).map(Elections::watch).collect();
     for round in 1..=settings.rounds {
-        for measurement in Measurement::ALL {
+        for measurement in only.map_or(Measurement::ALL.to_vec(), |only| vec![only]) {
             for system in &mut systems {
                 eprintln!("round {round}/{}: {measurement:?}, {}", settings.rounds, system.name);
                 measurement.run(&runtime, &settings, system, &mut results)?;
@@ -137,6 +165,10 @@ pub fn run() -> Result<()> {
     }
     for (system, elections) in systems.iter().zip(watching) {
         results.add(system, "elections under load", Unit::Count, elections.count() as f64);
+    }
+    if only.is_some() {
+        print!("{}", results.table());
+        return Ok(());
     }
     let mut timelines = Vec::new();
     for round in 1..=settings.rounds {

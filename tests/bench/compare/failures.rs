@@ -44,7 +44,8 @@ pub fn run(
     results: &mut Results,
 ) -> Result<Timeline> {
     let all = vec![system.ensemble.connect_string(); 3];
-    let workload = Workload::start(runtime, &all, system.tls.as_deref(), READS_PERCENT)?;
+    let workload =
+        Workload::start(runtime, &all, system.tls.as_deref(), settings.load, READS_PERCENT)?;
     let stops = Arc::new(AtomicBool::new(false));
     let sampler = {
         let (counts, stops) = (Arc::clone(&workload.counts), Arc::clone(&stops));

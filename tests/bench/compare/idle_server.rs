@@ -15,7 +15,7 @@ use znodefs::{SessionId, Stat, Zxid};
 
 use crate::compare::Settings;
 use crate::compare::results::Results;
-use crate::compare::workload;
+use crate::compare::workload::Workload;
 
 /// Measures reads and writes.
 pub fn measure(runtime: &Runtime, settings: &Settings, results: &mut Results) -> Result<()> {
@@ -29,8 +29,9 @@ pub fn measure(runtime: &Runtime, settings: &Settings, results: &mut Results) ->
     });
     let servers = vec![address; 3];
     for reads in [100, 0] {
-        let rate = workload::throughput(runtime, &servers, None, reads, settings.duration)?;
-        results.set_generator_limit(reads, rate);
+        let workload = Workload::start(runtime, &servers, None, settings.load, reads)?;
+        results.set_generator_limit(reads, workload.rate(settings.duration));
+        workload.stop(runtime);
     }
     Ok(())
 }

@@ -13,10 +13,12 @@ use znodefs::client::{Client, ClientOptions, Delivery, Operations};
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs_tests::WireClient;
+use znodefs_tests::deadline::pause;
 
 use crate::compare::results::{Results, Unit};
 use crate::compare::system::System;
-use crate::compare::{Settings, now, workload};
+use crate::compare::workload::{self, Load, Workload};
+use crate::compare::{Settings, now};
 
 /// The requests of each kind in a round of latencies.
 const REQUESTS: usize = 200;
@@ -55,15 +57,14 @@ impl Measurement {
         match self {
             Measurement::Throughput => {
                 for &reads in &settings.reads {
-                    let servers = system.addresses();
-                    let rate = workload::throughput(
-                        runtime,
-                        &servers,
-                        system.tls.as_deref(),
-                        reads,
-                        settings.duration,
-                    )?;
+                    let (rate, cpu_us) =
+                        throughput(runtime, system, settings.load, reads, settings.duration)?;
                     results.add_throughput(system, reads, rate);
+                    if matches!(reads, 0 | 100) {
+                        let name =
+                            format!("CPU time of the servers for each, with {reads} % reads");
+                        results.add(system, &name, Unit::Microseconds, cpu_us);
+                    }
                 }
                 Ok(())
             }
@@ -78,19 +79,31 @@ impl Measurement {
     }
 }
 
+/// Returns the requests per second, and the servers' CPU time for each in microseconds.
+fn throughput(
+    runtime: &Runtime,
+    system: &mut System,
+    load: Load,
+    reads: u64,
+    duration: Duration,
+) -> Result<(f64, f64)> {
+    let workload =
+        Workload::start(runtime, &system.addresses(), system.tls.as_deref(), load, reads)?;
+    // Until all clients are busy.
+    pause(duration / 5);
+    let (time, count) = (system.cpu_time()?, workload.count());
+    let rate = workload.rate(duration);
+    let (time, count) = (system.cpu_time()? - time, workload.count() - count);
+    workload.stop(runtime);
+    Ok((rate, time.as_secs_f64() * 1e6 / count as f64))
+}
+
 /// Warms up the JVMs: runs the load until the throughput stops growing.
-pub fn warm_up(runtime: &Runtime, system: &System) -> Result<()> {
+pub fn warm_up(runtime: &Runtime, system: &mut System) -> Result<()> {
     runtime.block_on(workload::prepare(&system.ensemble.connect_string()))?;
     let (mut best, mut rounds_without_growth) = (0.0, 0);
-    while rounds_without_growth < 3 {
-        let servers = system.addresses();
-        let rate = workload::throughput(
-            runtime,
-            &servers,
-            system.tls.as_deref(),
-            70,
-            Duration::from_secs(2),
-        )?;
+    while system.is_java && rounds_without_growth < 3 {
+        let (rate, _) = throughput(runtime, system, Load::DEFAULT, 70, Duration::from_secs(2))?;
         eprintln!("warming up {}: {rate:.0} requests/s", system.name);
         rounds_without_growth = if rate > best * 1.05 { 0 } else { rounds_without_growth + 1 };
         best = rate.max(best);

@@ -20,6 +20,7 @@ const END: &str = "<!-- end of results -->";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     PerSecond,
+    Microseconds,
     Milliseconds,
     Seconds,
     Mebibytes,
@@ -46,6 +47,7 @@ impl Unit {
     fn name(self) -> &'static str {
         match self {
             Unit::PerSecond => "per second",
+            Unit::Microseconds => "µs",
             Unit::Milliseconds => "ms",
             Unit::Seconds => "s",
             Unit::Mebibytes => "MiB",
@@ -123,7 +125,7 @@ impl Results {
     }
 
     /// Returns the medians and ranges as a table in Markdown.
-    fn table(&self) -> String {
+    pub fn table(&self) -> String {
         let mut text = format!("| median (range) | unit | {} |", self.systems.join(" | "));
         let _ = writeln!(text, " `znoded` is better by |");
         let _ = writeln!(text, "|---|---|{}---:|", "---:|".repeat(self.systems.len()));

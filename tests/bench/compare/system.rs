@@ -1,11 +1,13 @@
 //! The ensembles under comparison, with three servers each.
 
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::time::Duration;
 
 use znodefs_tests::replicas::{Replicas, ZooKeeperEnsemble};
 use znodefs_tests::server::four_letter_word_to;
-use znodefs_tests::zookeeper::{DEBIAN_JARS, Java};
-use znodefs_tests::{Ensemble, SlowDisks};
+use znodefs_tests::zookeeper::Java;
+use znodefs_tests::{Ensemble, SlowDisks, binary};
 
 use crate::compare::Settings;
 use crate::tls::Certificates;
@@ -18,14 +20,16 @@ pub struct System {
     pub name: String,
     /// Its place in the tables.
     pub index: usize,
+    pub is_java: bool,
     pub ensemble: Box<dyn Replicas>,
     pub tls: Option<Rc<Certificates>>,
 }
 
 impl System {
-    /// Starts `znoded`, Debian's ZooKeeper, and the ZooKeeper in `jars`.
+    /// Starts `znoded`, the builds `beside` it, and a ZooKeeper for each class path in `jars`.
     pub fn start_all(
-        jars: Option<String>,
+        beside: Vec<PathBuf>,
+        jars: Vec<String>,
         &Settings { znodes, snap_count, .. }: &Settings,
         tls: Option<Rc<Certificates>>,
         disks: Option<&SlowDisks>,
@@ -34,13 +38,15 @@ impl System {
         let mut settings = format!("{SETTINGS}maxSessionsPerAddress=0\nquorum.peerTimeout=1000\n");
         settings += &format!("snapCount={snap_count}\n");
         settings.extend(tls.iter().map(|tls| tls.settings()));
-        let ensemble = Box::new(match disks {
-            Some(disks) => disks.start_ensemble(3, &settings),
-            None => Ensemble::start_with(3, 0, &settings),
-        });
-        let mut systems =
-            vec![System { name: "znoded".into(), index: 0, ensemble, tls: tls.clone() }];
-        for jars in [Some(DEBIAN_JARS.to_string()), jars].into_iter().flatten() {
+        let mut systems = Vec::new();
+        let mut add = |name, is_java, ensemble: Box<dyn Replicas>| {
+            systems.push(System { name, index: systems.len(), is_java, ensemble, tls: tls.clone() })
+        };
+        add("znoded".into(), false, start_znoded(&binary("znoded"), &settings, disks));
+        for program in beside {
+            add(program.display().to_string(), false, start_znoded(&program, &settings, disks));
+        }
+        for jars in jars {
             // The default would be a quarter of the machine's memory for each server.
             let heap_mib = 1024.max(znodes * 4 / 1024);
             let options = vec![format!("-Xms{heap_mib}m"), format!("-Xmx{heap_mib}m")];
@@ -49,8 +55,7 @@ impl System {
             settings.extend(tls.iter().map(|tls| tls.zookeeper_settings(&mut java)));
             let ensemble = Box::new(ZooKeeperEnsemble::start_with(&settings, java));
             let version = version(&ensemble.connect_string());
-            let name = format!("ZooKeeper {version}");
-            systems.push(System { name, index: systems.len(), ensemble, tls: tls.clone() });
+            add(format!("ZooKeeper {version}"), true, ensemble);
         }
         systems
     }
@@ -66,6 +71,11 @@ impl System {
         (1..=self.ensemble.count()).find(|id| *id != leader).unwrap_or(1)
     }
 
+    /// Returns the CPU time that all servers have used.
+    pub fn cpu_time(&mut self) -> std::io::Result<Duration> {
+        (1..=self.ensemble.count()).map(|id| self.ensemble.process(id).cpu_time()).sum()
+    }
+
     /// Returns the resident memory of each server in MiB.
     pub fn memory_mib(&mut self) -> Vec<f64> {
         let count = self.ensemble.count();
@@ -78,6 +88,17 @@ impl System {
         };
         (1..=count).map(of).collect()
     }
+}
+
+fn start_znoded(program: &Path, settings: &str, disks: Option<&SlowDisks>) -> Box<Ensemble> {
+    let mut ensemble = Ensemble::configure(3, 0, settings);
+    match disks {
+        Some(disks) => disks.preload(&mut ensemble, program, Vec::new()),
+        None => ensemble.set_program(program.to_owned(), Vec::new()),
+    }
+    (1..=3).for_each(|id| ensemble.start_member(id));
+    (1..=3).for_each(|id| ensemble.wait_until_serving(id));
+    Box::new(ensemble)
 }
 
 /// Returns the version of a ZooKeeper server, such as 3.8.0.

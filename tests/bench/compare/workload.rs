@@ -19,13 +19,23 @@ use znodefs_tests::deadline::pause;
 use crate::compare::now;
 use crate::tls::Certificates;
 
-/// The clients of each server.
-const CLIENTS: usize = 4;
-/// The requests that a client has in flight.
-const WINDOW: usize = 64;
 /// The znodes that clients read and write.
 const PATHS: usize = 100;
 const DATA: Bytes = Bytes::from_static(&[b'x'; 1024]);
+
+/// How many requests are in flight.
+#[derive(Clone, Copy, Debug)]
+pub struct Load {
+    /// The clients of each server.
+    clients: usize,
+    /// The requests that a client has in flight.
+    window: usize,
+}
+
+impl Load {
+    pub const DEFAULT: Load = Load { clients: 4, window: 64 };
+    pub const HEAVY: Load = Load { clients: 10, window: 100 };
+}
 
 /// Successful requests so far.
 #[derive(Default)]
@@ -75,6 +85,7 @@ impl Workload {
         runtime: &Runtime,
         servers: &[String],
         tls: Option<&Certificates>,
+        load: Load,
         reads_percent: u64,
     ) -> Result<Workload> {
         let (counts, stops) = (Arc::new(Counts::default()), Arc::new(AtomicBool::new(false)));
@@ -83,10 +94,13 @@ impl Workload {
             let options = ClientOptions { tls: tls.map(|tls| tls.client(number)), ..options() };
             anyhow::Ok(runtime.block_on(Client::connect(&servers, options))?)
         };
-        let connected: Result<Vec<Client>> = (0..CLIENTS * servers.len()).map(connect).collect();
+        let connected: Result<Vec<Client>> =
+            (0..load.clients * servers.len()).map(connect).collect();
         let start = |client| {
             let (counts, stops) = (Arc::clone(&counts), Arc::clone(&stops));
-            runtime.spawn(async move { send(client, reads_percent, &counts, &stops).await })
+            runtime.spawn(
+                async move { send(client, load.window, reads_percent, &counts, &stops).await },
+            )
         };
         let clients = connected?.into_iter().map(start).collect();
         Ok(Workload { counts, stops, clients })
@@ -95,6 +109,13 @@ impl Workload {
     /// Returns the number of successful requests.
     pub fn count(&self) -> u64 {
         self.counts.reads.load(Ordering::Relaxed) + self.counts.writes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the successful requests per second.
+    pub fn rate(&self, duration: Duration) -> f64 {
+        let (start, before): (Instant, u64) = (now(), self.count());
+        pause(duration);
+        (self.count() - before) as f64 / start.elapsed().as_secs_f64()
     }
 
     /// Stops the clients.
@@ -107,29 +128,17 @@ impl Workload {
     }
 }
 
-/// Returns the successful requests per second.
-pub fn throughput(
-    runtime: &Runtime,
-    servers: &[String],
-    tls: Option<&Certificates>,
+async fn send(
+    client: Client,
+    window: usize,
     reads_percent: u64,
-    duration: Duration,
-) -> Result<f64> {
-    let workload = Workload::start(runtime, servers, tls, reads_percent)?;
-    // Until all clients are busy.
-    pause(duration / 5);
-    let (start, before): (Instant, u64) = (now(), workload.count());
-    pause(duration);
-    let rate = (workload.count() - before) as f64 / start.elapsed().as_secs_f64();
-    workload.stop(runtime);
-    Ok(rate)
-}
-
-async fn send(client: Client, reads_percent: u64, counts: &Counts, stops: &AtomicBool) {
-    let mut in_flight = VecDeque::with_capacity(WINDOW);
+    counts: &Counts,
+    stops: &AtomicBool,
+) {
+    let mut in_flight = VecDeque::with_capacity(window);
     let mut number = 0;
     while !stops.load(Ordering::Relaxed) {
-        while in_flight.len() < WINDOW {
+        while in_flight.len() < window {
             number += 1;
             let path = path(number);
             // Spreads the reads evenly.
@@ -140,7 +149,7 @@ async fn send(client: Client, reads_percent: u64, counts: &Counts, stops: &Atomi
             };
             in_flight.push_back((is_read, client.submit(&request)));
         }
-        for (is_read, pending) in in_flight.drain(..WINDOW / 2) {
+        for (is_read, pending) in in_flight.drain(..window / 2) {
             if pending.await.is_ok() {
                 let count = if is_read { &counts.reads } else { &counts.writes };
                 count.fetch_add(1, Ordering::Relaxed);
