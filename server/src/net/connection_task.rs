@@ -299,12 +299,13 @@ impl ConnectionTask {
         input.reserve(self.read_length);
         match self.stream.try_read_buf(input) {
             Ok(0) => Err(CloseReason::ByClient),
-            Ok(count) if count >= self.read_length => {
+            // With TLS, a read ends with the last whole record.
+            Ok(count) if count * 2 >= self.read_length => {
                 self.read_length = (self.read_length * 2).min(READ_LENGTH_MAX);
                 Ok(())
             }
             Ok(count) => {
-                if count * 4 < self.read_length {
+                if count * 8 < self.read_length {
                     self.read_length = (self.read_length / 2).max(READ_LENGTH_MIN);
                 }
                 Ok(())

@@ -4,16 +4,21 @@
 
 use std::future::poll_fn;
 use std::io::{self, BufRead, IoSlice, Read, Write};
+use std::mem::MaybeUninit;
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 use nix::sys::socket::{Shutdown, shutdown};
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
+
+/// Limits of the encrypted bytes that one system call asks for. rustls alone asks for 4 KiB.
+const RECEIVE_LENGTH_MIN: usize = 4 << 10;
+const RECEIVE_LENGTH_MAX: usize = 64 << 10;
 
 /// A connection.
 #[derive(Debug)]
@@ -63,6 +68,15 @@ impl Transport {
         }
     }
 
+    /// Lets the current runtime wait for the socket, instead of the one that has opened it.
+    ///
+    /// # Errors
+    /// Also fails if another thread shares the socket.
+    pub fn into_current_runtime(self) -> io::Result<Transport> {
+        let tcp = Arc::into_inner(self.tcp).ok_or(io::ErrorKind::ResourceBusy)?;
+        Ok(Transport { tcp: Arc::new(TcpStream::from_std(tcp.into_std()?)?), tls: self.tls })
+    }
+
     /// Performs the TLS handshake. All data is encrypted afterwards.
     ///
     /// # Errors
@@ -82,7 +96,7 @@ impl Transport {
                 return Ok(());
             }
             self.tcp.readable().await?;
-            match tls.receive(&self.tcp) {
+            match tls.decrypt(&mut Socket(&self.tcp), &self.tcp) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 _ => {}
@@ -125,9 +139,29 @@ impl Transport {
 
     /// Appends available data to `buffer` without blocking. Returns 0 at the end of the connection.
     pub fn try_read_buf(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
+        self.try_read_into(buffer)
+    }
+
+    fn try_read_into(&mut self, buffer: &mut impl BufMut) -> io::Result<usize> {
         match &mut self.tls {
-            None => self.tcp.try_read_buf(buffer),
+            None => receive(&self.tcp, buffer),
             Some(tls) => tls.read(&self.tcp, buffer),
+        }
+    }
+
+    fn poll_read_into(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut impl BufMut,
+    ) -> Poll<io::Result<usize>> {
+        loop {
+            if !self.has_input() {
+                ready!(self.tcp.poll_read_ready(context))?;
+            }
+            match self.try_read_into(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                result => return Poll::Ready(result),
+            }
         }
     }
 
@@ -167,16 +201,7 @@ impl Transport {
         writes: bool,
     ) -> io::Result<SocketReady> {
         poll_fn(|context| {
-            let read = loop {
-                if !self.has_input() && self.tcp.poll_read_ready(context)?.is_pending() {
-                    break Poll::Pending;
-                }
-                match self.try_read_buf(buffer) {
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                    result => break Poll::Ready(result),
-                }
-            };
-            if let Poll::Ready(count) = read {
+            if let Poll::Ready(count) = self.poll_read_into(context, buffer) {
                 return Poll::Ready(count.map(SocketReady::Read));
             }
             if !writes {
@@ -215,26 +240,18 @@ impl AsyncRead for Transport {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Transport { tcp, tls } = self.get_mut();
-        loop {
-            let read = match tls {
-                None => tcp.try_read(buffer.initialize_unfilled()),
-                Some(tls) => tls.session.reader().read(buffer.initialize_unfilled()),
-            };
-            match read {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                // The text of rustls refers to its manual.
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    Err(io::Error::new(error.kind(), "the peer closed the connection"))?
-                }
-                result => return Poll::Ready(result.map(|count| buffer.advance(count))),
-            }
-            ready!(tcp.poll_read_ready(context))?;
-            match tls.as_mut().map(|tls| tls.receive(tcp)) {
-                Some(Err(error)) if error.kind() != io::ErrorKind::WouldBlock => Err(error)?,
-                _ => {}
-            }
+        if buffer.remaining() == 0 {
+            return Poll::Ready(Ok(()));
         }
+        let transport = self.get_mut();
+        let count = ready!(transport.poll_read_into(context, buffer))?;
+        // A stream has no frames that would show a truncation.
+        if count == 0
+            && transport.tls.as_mut().is_some_and(|tls| tls.session.reader().fill_buf().is_err())
+        {
+            Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed the connection"))?
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -273,34 +290,54 @@ struct Tls {
 }
 
 impl Tls {
-    fn read(&mut self, tcp: &TcpStream, buffer: &mut BytesMut) -> io::Result<usize> {
-        let (start, end) = (buffer.len(), buffer.capacity());
+    fn read(&mut self, tcp: &TcpStream, buffer: &mut impl BufMut) -> io::Result<usize> {
+        // A buffer that grows would copy its contents.
+        let room = buffer.chunk_mut().len().max(RECEIVE_LENGTH_MIN).min(buffer.remaining_mut());
+        let buffer = &mut buffer.limit(room);
+        let mut has_received = false;
         loop {
             let has_ended = self.take_input(buffer)?;
-            let count = buffer.len() - start;
+            let count = room - buffer.remaining_mut();
             // A client may close TLS, but not the socket.
-            self.has_input = has_ended;
-            if has_ended || (count > 0 && buffer.len() >= end) {
+            self.has_input = has_ended || count == room;
+            if self.has_input || (count > 0 && has_received) {
                 return Ok(count);
             }
-            match self.receive(tcp) {
+            match self.receive(tcp, buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock && count > 0 => {
                     return Ok(count);
                 }
                 received => received?,
-            };
+            }
+            has_received = true;
         }
     }
 
-    /// Appends all decrypted data to `buffer`. Returns true at the end of the connection.
-    fn take_input(&mut self, buffer: &mut BytesMut) -> io::Result<bool> {
+    /// Decrypts the data of one system call into `buffer`. It asks for no more than fits, so the
+    /// excess is at most the record that had begun before, for which the session has space.
+    fn receive(&mut self, tcp: &TcpStream, buffer: &mut impl BufMut) -> io::Result<()> {
+        let mut space = [MaybeUninit::uninit(); RECEIVE_LENGTH_MAX];
+        let length = buffer.remaining_mut().min(RECEIVE_LENGTH_MAX);
+        let mut received = ReadBuf::uninit(&mut space[..length]);
+        receive(tcp, &mut received)?;
+        // If it is empty, the session learns of the end of the connection.
+        let mut records = received.filled();
+        while self.decrypt(&mut records, tcp)? > 0 && !records.is_empty() {
+            self.take_input(buffer)?;
+        }
+        Ok(())
+    }
+
+    /// Moves decrypted data to `buffer` while it fits. Returns true at the end of the connection.
+    fn take_input(&mut self, buffer: &mut impl BufMut) -> io::Result<bool> {
         let mut reader = self.session.reader();
-        loop {
+        while buffer.has_remaining_mut() {
             let count = match reader.fill_buf() {
                 Ok([]) => return Ok(true),
                 Ok(data) => {
-                    buffer.extend_from_slice(data);
-                    data.len()
+                    let count = data.len().min(buffer.remaining_mut());
+                    buffer.put_slice(&data[..count]);
+                    count
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 // Many peers close the socket without closing TLS. Frames have a length, so that a
@@ -310,11 +347,12 @@ impl Tls {
             };
             reader.consume(count);
         }
+        Ok(false)
     }
 
-    /// Reads and decrypts available data. Returns 0 if the peer has closed the socket.
-    fn receive(&mut self, tcp: &TcpStream) -> io::Result<usize> {
-        let count = self.session.read_tls(&mut Socket(tcp))?;
+    /// Decrypts some bytes of `records` and returns their number; 0 at the end of the connection.
+    fn decrypt(&mut self, records: &mut dyn Read, tcp: &TcpStream) -> io::Result<usize> {
+        let count = self.session.read_tls(records)?;
         if let Err(error) = self.session.process_new_packets() {
             // Send the reason to the peer, if the socket accepts it at once.
             let _ = self.flush(tcp);
@@ -341,6 +379,17 @@ impl Tls {
         }
         Ok(())
     }
+}
+
+/// Reads without blocking. A short read has emptied the socket, so it clears the readiness, which
+/// saves the system call that would fail.
+fn receive(tcp: &TcpStream, buffer: &mut impl BufMut) -> io::Result<usize> {
+    let (room, mut count) = (buffer.chunk_mut().len(), 0);
+    let result = tcp.try_io(Interest::READABLE, || {
+        count = tcp.try_read_buf(buffer)?;
+        if (1..room).contains(&count) { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(count) }
+    });
+    if count > 0 { Ok(count) } else { result }
 }
 
 /// The socket as rustls uses it.

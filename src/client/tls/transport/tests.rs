@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection};
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::*;
@@ -74,7 +75,7 @@ async fn data_beyond_the_socket_buffers_arrives_unchanged_in_both_directions() {
         assert!(exchanged.0 == two && exchanged.1 == one);
         let mut rest = BytesMut::new();
         client.finish().await.unwrap();
-        assert_eq!(server.read(&mut rest).await.unwrap(), 0);
+        assert_eq!(Transport::read(&mut server, &mut rest).await.unwrap(), 0);
     }
 }
 
@@ -84,4 +85,41 @@ async fn the_host_name_is_verified() {
     let reason = client.unwrap_err();
     assert_eq!(reason, "the server's certificate is for localhost, not for other.example");
     assert!(errors::of(&server.unwrap_err()).is_some());
+}
+
+#[tokio::test]
+async fn a_stream_is_whole_with_any_lengths_of_records_and_reads() {
+    let data: Vec<u8> = (0..400_000u32).map(|n| (n % 251) as u8).collect();
+    for reads in [&[1, 20_000][..], &[16_400, 9000], &[16_384], &[5000], &[300_000, 12]] {
+        let (client, server) = connect("localhost").await;
+        let (mut client, mut server) =
+            (client.unwrap().into_current_runtime().unwrap(), server.unwrap());
+        let write = async {
+            for part in data.chunks(33_000) {
+                server.write_all(part).await.unwrap();
+            }
+            server.finish().await.unwrap();
+        };
+        let mut received = Vec::new();
+        let read = async {
+            for &length in reads.iter().cycle() {
+                let mut buffer = vec![0; length];
+                match AsyncReadExt::read(&mut client, &mut buffer).await.unwrap() {
+                    0 => break,
+                    count => received.extend_from_slice(&buffer[..count]),
+                }
+            }
+        };
+        tokio::join!(write, read);
+        assert!(received == data, "{reads:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_stream_fails_after_its_last_data_if_only_the_socket_was_closed() {
+    let (client, server) = connect("localhost").await;
+    server.unwrap().write_all(b"last").await.unwrap();
+    let mut received = Vec::new();
+    let error = client.unwrap().read_to_end(&mut received).await.unwrap_err();
+    assert_eq!((&received[..], error.kind()), (&b"last"[..], io::ErrorKind::UnexpectedEof));
 }
