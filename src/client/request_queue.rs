@@ -220,7 +220,8 @@ impl QueuedRequests {
         queue: &RequestQueue,
         follows: bool,
     ) -> Result<oneshot::Receiver<Result<Reply, Error>>, Error> {
-        let is_absolute = root != queue.chroot;
+        // `root` is the chroot or empty.
+        let is_absolute = root.len() != queue.chroot.len();
         let limit = queue.frame_length_max;
         let flag = if follows && self.follows { filter::FOLLOW } else { 0 };
         let op_code = request.op_code();
