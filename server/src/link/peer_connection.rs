@@ -1,9 +1,9 @@
 //! Runs a connection after the handshake: writes frames from a bounded queue, and passes received
 //! frames to a callback.
 
-use std::io::Write;
-use std::net::TcpStream;
-use std::os::fd::AsFd;
+mod shared_stream;
+
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,12 +13,17 @@ use tokio::time::Instant;
 use znodefs::tls::Transport;
 
 use super::frame::{self, HEADER_LENGTH, Header};
+use shared_stream::SharedStream;
 
 /// Size of the read buffer in bytes.
 const READ_BUFFER_LENGTH: usize = 64 << 10;
 
 /// Number of bytes to write before other tasks of the thread run.
 const WRITE_LENGTH_MAX: usize = 256 << 10;
+
+/// The lengths of payloads that bypass the queue if the socket accepts them. Copying a shorter one
+/// costs less than a system call, and a longer one would keep the thread from reading.
+const UNQUEUED_LENGTHS: RangeInclusive<usize> = 64 << 10..=2 << 20;
 
 /// The shortest time between two reports of [`Received::Part`].
 const PART_INTERVAL: Duration = Duration::from_millis(10);
@@ -46,8 +51,8 @@ pub(super) struct SendQueue {
 #[derive(Default)]
 struct Unsent {
     bytes: Vec<u8>,
-    /// The socket if frames can be written to it directly. `None` with TLS.
-    socket: Option<TcpStream>,
+    /// The connection while it runs, for direct writes.
+    socket: Option<SharedStream>,
     /// Whether the connection's task is writing.
     writing: bool,
     /// Frames to send after the current stream; `None` without a stream.
@@ -62,13 +67,16 @@ impl SendQueue {
         SendQueue { unsent: Mutex::default(), wake: Notify::new(), space: Notify::new() }
     }
 
-    /// Queues a frame for the next [`send`](SendQueue::send). Closes the connection if more than
-    /// `limit` bytes are unsent.
+    /// Queues a frame, which leaves with the next [`send`](SendQueue::send) at the latest. Closes
+    /// the connection if more than `limit` bytes are unsent.
     pub(super) fn push(&self, payload: &[u8], limit: usize) -> bool {
         let mut unsent = self.unsent.lock();
         if unsent.closed.is_some() || unsent.finishing {
             return false;
         }
+        let may_bypass = UNQUEUED_LENGTHS.contains(&payload.len())
+            && !unsent.writing
+            && unsent.after_stream.is_none();
         let queue = match &mut unsent.after_stream {
             Some(held) => held,
             None => &mut unsent.bytes,
@@ -80,7 +88,12 @@ impl SendQueue {
             self.close(&format!("disconnected slow peer: {count} bytes unsent"));
             return false;
         }
-        frame::put_frame(queue, payload);
+        if may_bypass {
+            unsent.write_frame(payload);
+            self.space.notify_one();
+        } else {
+            frame::put_frame(queue, payload);
+        }
         true
     }
 
@@ -191,11 +204,22 @@ impl SendQueue {
 }
 
 impl Unsent {
+    /// Writes a frame after the unsent ones, and queues what the socket does not accept.
+    fn write_frame(&mut self, payload: &[u8]) {
+        self.bytes.extend_from_slice(&frame::header_of(payload));
+        let count = match (self.write_now(), &self.socket) {
+            (true, Some(socket)) => socket.write_available(payload),
+            _ => 0,
+        };
+        self.bytes.extend_from_slice(&payload[count..]);
+    }
+
     /// Writes the unsent frames. Returns false if the connection's task has to send the rest.
     fn write_now(&mut self) -> bool {
-        let Some(socket) = &mut self.socket else { return false };
-        // The task will see an error too.
-        let count = socket.write(&self.bytes).unwrap_or(0);
+        // The task sends a long queue in parts, without moving the rest.
+        let is_short = self.bytes.len() <= WRITE_LENGTH_MAX;
+        let Some(socket) = self.socket.as_ref().filter(|_| is_short) else { return false };
+        let count = socket.write_available(&self.bytes);
         self.bytes.drain(..count);
         self.bytes.is_empty()
     }
@@ -208,23 +232,12 @@ pub(super) async fn run(
     frame_length_max: usize,
     take: impl Fn(Received) + Sync,
 ) -> String {
-    match stream.into_plain() {
-        Ok(stream) => {
-            // Lets the current runtime wait for the socket. With TLS the previous one continues to.
-            let stream = match stream.into_std().and_then(tokio::net::TcpStream::from_std) {
-                Ok(stream) => stream,
-                Err(error) => return format!("cannot use the socket: {error}"),
-            };
-            let socket = stream.as_fd().try_clone_to_owned();
-            queue.unsent.lock().socket = socket.ok().map(TcpStream::from);
-            let (reader, writer) = stream.into_split();
-            run_halves(reader, writer, queue, frame_length_max, take).await
-        }
-        Err(stream) => {
-            let (reader, writer) = tokio::io::split(stream);
-            run_halves(reader, writer, queue, frame_length_max, take).await
-        }
-    }
+    let stream = match stream.into_current_runtime() {
+        Ok(stream) => SharedStream::new(stream),
+        Err(error) => return format!("cannot use the socket: {error}"),
+    };
+    queue.unsent.lock().socket = Some(stream.clone());
+    run_halves(stream.clone(), stream, queue, frame_length_max, take).await
 }
 
 async fn run_halves(
@@ -304,17 +317,15 @@ async fn read_frame(
     let mut header = [0; HEADER_LENGTH];
     reader.read_exact(&mut header).await.map_err(broken)?;
     let header = Header::decode(&header, frame_length_max).map_err(|error| error.to_string())?;
-    let mut payload = vec![0; header.length];
-    let mut filled = 0;
-    let mut reported = None;
-    while filled < payload.len() {
-        if filled > 0 && reported.is_none_or(|at: Instant| at.elapsed() >= PART_INTERVAL) {
+    let mut payload = Vec::with_capacity(header.length);
+    let (mut reader, mut reported) = (reader.take(header.length as u64), None);
+    while payload.len() < header.length {
+        if !payload.is_empty() && reported.is_none_or(|at: Instant| at.elapsed() >= PART_INTERVAL) {
             reported = Some(Instant::now());
             take(Received::Part);
         }
-        match reader.read(&mut payload[filled..]).await.map_err(broken)? {
-            0 => return Err(broken(std::io::ErrorKind::UnexpectedEof.into())),
-            count => filled += count,
+        if reader.read_buf(&mut payload).await.map_err(broken)? == 0 {
+            return Err(broken(std::io::ErrorKind::UnexpectedEof.into()));
         }
     }
     header.check(&payload).map_err(|error| error.to_string())?;

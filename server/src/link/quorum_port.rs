@@ -340,8 +340,8 @@ mod tests {
         }
     }
 
-    async fn leader_and_learner() -> (PortHarness, PortHarness, u64, u64) {
-        let (mut leader, mut learner) = (replica(1, 4096).await, replica(2, 4096).await);
+    async fn leader_and_learner(limit: usize) -> (PortHarness, PortHarness, u64, u64) {
+        let (mut leader, mut learner) = (replica(1, limit).await, replica(2, limit).await);
         leader.port.set_peers(HashMap::from([(ServerId(2), vec![])]));
         let address = leader.port.listening().first().to_string();
         learner.port.set_peers(HashMap::from([(ServerId(1), vec![address])]));
@@ -352,7 +352,7 @@ mod tests {
 
     #[tokio::test]
     async fn messages_sent_during_a_stream_arrive_after_it() {
-        let (leader, mut learner, connection, _) = leader_and_learner().await;
+        let (leader, mut learner, connection, _) = leader_and_learner(4096).await;
         let stream = leader.port.start_stream(connection).unwrap();
         assert!(leader.port.send(connection, b"after"));
         leader.port.flush();
@@ -369,8 +369,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn long_and_short_messages_keep_their_order_when_the_socket_is_full() {
+        let (leader, mut learner, connection, _) = leader_and_learner(64 << 20).await;
+        let message = |number: u8| vec![number; [9, 70_000, 900_000][usize::from(number) % 3]];
+        // The first round lets the connection's task start.
+        for numbers in [0..1, 1..40] {
+            assert!(numbers.clone().all(|number| leader.port.send(connection, &message(number))));
+            leader.port.flush();
+            for number in numbers {
+                assert!(learner.message().await == message(number), "{number}");
+            }
+        }
+    }
+
+    #[tokio::test]
     async fn disconnecting_sends_all_queued_messages_first() {
-        let (mut leader, mut learner, connection, _) = leader_and_learner().await;
+        let (mut leader, mut learner, connection, _) = leader_and_learner(4096).await;
         assert!(leader.port.send(connection, b"last"));
         leader.port.disconnect(connection);
         assert_eq!(learner.message().await, b"last");
