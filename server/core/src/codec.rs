@@ -1,7 +1,10 @@
 //! The encoding of records in the log, in snapshots and in messages between replicas: bincode 2 in
 //! its standard configuration. Replicas use bincode only here, so that it can be replaced. No I/O.
 
+pub mod shared;
+
 use bincode::config::{self, Configuration, Limit};
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +46,14 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
         return Err(CodecError::Trailing(bytes.len() - used));
     }
     Ok(record)
+}
+
+/// Like [`decode`], but [some fields](shared) refer to `bytes` and keep all of them in memory.
+pub fn decode_shared<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, CodecError> {
+    match shared::with_source(bytes, || decode_front(bytes))? {
+        (record, used) if used == bytes.len() => Ok(record),
+        (_, used) => Err(CodecError::Trailing(bytes.len() - used)),
+    }
 }
 
 /// Decodes the record at the start of `bytes`, from which it borrows. Returns it with its encoded

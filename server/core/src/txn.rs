@@ -105,6 +105,7 @@ pub enum TxnChange {
         /// The path with the sequential suffix.
         path: String,
         /// The data, or `None` if it is null.
+        #[serde(default, deserialize_with = "codec::shared::optional")]
         data: Option<Bytes>,
         /// The normalized access control list.
         acl: Arc<[Acl]>,
@@ -122,6 +123,7 @@ pub enum TxnChange {
     SetData {
         path: String,
         /// The new data, or `None` if it is null.
+        #[serde(default, deserialize_with = "codec::shared::optional")]
         data: Option<Bytes>,
         /// The new version.
         version: i32,

@@ -99,6 +99,8 @@ pub struct Driver {
     /// When the search for a leader began, in microseconds of the monotonic clock.
     looking_since_us: Option<u64>,
     zab_effects: Vec<zab::Effect>,
+    /// The buffer in which packets are encoded; empty in between.
+    encoded: Vec<u8>,
     /// The shutdown deadline; `None` until a shutdown begins.
     pub(super) stop_by_ms: Option<u64>,
 }
@@ -152,6 +154,7 @@ impl Driver {
             status: ReplicaStatus::default(),
             looking_since_us: None,
             zab_effects: Vec::new(),
+            encoded: Vec::new(),
             stop_by_ms: None,
         }
     }
@@ -407,7 +410,7 @@ impl Driver {
                 if !self.connections.contains_key(&connection) {
                     return Ok(());
                 }
-                match codec::decode::<ReceivedMessage>(&payload) {
+                match codec::decode_shared::<ReceivedMessage>(&payload.into()) {
                     Ok(message) => self.on_message(connection, message),
                     Err(error) => self.reject(connection, &format!("malformed message: {error}")),
                 }

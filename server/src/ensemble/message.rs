@@ -124,7 +124,7 @@ mod tests {
             }
             bytes.truncate(cut.unwrap_or(bytes.len()));
             bytes.extend(tail);
-            if let Ok(message) = codec::decode::<ReceivedMessage>(&bytes)
+            if let Ok(message) = codec::decode_shared::<ReceivedMessage>(&bytes.clone().into())
                 && let Message::Packet(packet) = &message
             {
                 // The message is not larger than its encoding.

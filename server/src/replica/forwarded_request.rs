@@ -22,6 +22,7 @@ pub(crate) struct ForwardedRequest {
     /// The identities of the connection, or `None` if they are unchanged since the last request.
     pub identities: Option<Identities>,
     /// The record after the request header.
+    #[serde(deserialize_with = "codec::shared::bytes")]
     pub body: Bytes,
 }
 
@@ -32,8 +33,8 @@ impl ForwardedRequest {
         Ok(bytes.into())
     }
 
-    pub(crate) fn decode(payload: &[u8]) -> Result<ForwardedRequest, CodecError> {
-        codec::decode(payload)
+    pub(crate) fn decode(payload: &Bytes) -> Result<ForwardedRequest, CodecError> {
+        codec::decode_shared(payload)
     }
 }
 

@@ -265,7 +265,7 @@ impl Replica {
             self.snapshots.bytes += entry.payload.len() as u64;
             let txn = match self.proposed.pop_front_if(|txn| txn.zxid == entry.zxid) {
                 Some(txn) => txn,
-                None => match codec::decode::<Txn>(&entry.payload) {
+                None => match codec::decode_shared::<Txn>(&entry.payload) {
                     Ok(txn) if txn.zxid == entry.zxid => txn,
                     Ok(txn) => {
                         let (zxid, found) = (entry.zxid, txn.zxid);
@@ -439,8 +439,19 @@ impl Replica {
         }
     }
 
-    /// Leader: processes a request forwarded by a learner.
+    /// Leader: processes a copy of a request forwarded by a learner.
+    #[cfg(feature = "harness")]
     pub fn forwarded(&mut self, from: zab::ServerId, payload: &[u8], effects: &mut Effects) {
+        self.on_forwarded(from, &Bytes::copy_from_slice(payload), effects);
+    }
+
+    /// Leader: processes a request forwarded by a learner.
+    pub(crate) fn on_forwarded(
+        &mut self,
+        from: zab::ServerId,
+        payload: &Bytes,
+        effects: &mut Effects,
+    ) {
         if self.role_state.role != ServingRole::Leading {
             return;
         }

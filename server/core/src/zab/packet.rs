@@ -19,6 +19,7 @@ pub struct LogEntry {
     /// The position in the log.
     pub zxid: Zxid,
     /// The encoded transaction, which is opaque to the protocol.
+    #[serde(deserialize_with = "crate::codec::shared::bytes")]
     pub payload: Bytes,
 }
 
@@ -252,6 +253,7 @@ pub enum Packet {
     /// Learner: forwards the request of a client.
     Request {
         /// The encoded request, which is opaque to the protocol.
+        #[serde(deserialize_with = "crate::codec::shared::bytes")]
         payload: Bytes,
     },
     /// Learner: requests a sync. The leader answers after it has confirmed that it still leads and

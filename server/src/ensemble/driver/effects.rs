@@ -15,7 +15,7 @@ use crate::ensemble::CoreResult;
 use crate::ensemble::disk::EpochKind;
 use crate::ensemble::driver::Driver;
 use crate::ensemble::log_read::{LogReading, LogRequest};
-use crate::ensemble::message::{self, ENTRY_BYTES_MAX, Message, SharedIdentity};
+use crate::ensemble::message::{ENTRY_BYTES_MAX, Message, SharedIdentity};
 use crate::ensemble::snapshot_transfer::SnapshotTransfer;
 use crate::error::FatalError;
 use crate::persistence::{EnsembleId, SnapshotError};
@@ -138,7 +138,7 @@ impl Driver {
                 self.pause_serving();
                 self.read_only.record_now();
             }
-            Effect::Request { from, payload } => self.replica.forwarded(from, &payload, effects),
+            Effect::Request { from, payload } => self.replica.on_forwarded(from, &payload, effects),
             Effect::SessionsTouched { touched, .. } => self.replica.sessions_touched(&touched),
             Effect::RevalidateSession { connection, from, session_id, timeout_ms } => {
                 self.shared.metrics.sessions_revalidated.add(1);
@@ -181,24 +181,27 @@ impl Driver {
         if matches!(packet, Packet::Diff { .. } | Packet::Trunc { .. }) {
             self.shared.metrics.learners_sent_log.add(to.len() as u64);
         }
-        let pieces = match packet {
+        match packet {
             Packet::Proposal { entries } if payload_bytes(&entries) > ENTRY_BYTES_MAX => {
-                let packet = |entries| Packet::Proposal { entries };
-                split(&entries).map(packet).collect()
+                split(&entries)
+                    .try_for_each(|entries| self.send_whole(to, &Packet::Proposal { entries }))
             }
             Packet::Inform { entries } if payload_bytes(&entries) > ENTRY_BYTES_MAX => {
-                let packet = |entries| Packet::Inform { entries };
-                split(&entries).map(packet).collect()
+                split(&entries)
+                    .try_for_each(|entries| self.send_whole(to, &Packet::Inform { entries }))
             }
-            other => vec![other],
-        };
-        for packet in &pieces {
-            let payload = message::encode(&Message::Packet(packet))
-                .map_err(|error| FatalError::Encode("a packet", error))?;
-            for connection in to {
-                self.io.send(connection.0, &payload);
-            }
+            other => self.send_whole(to, &other),
         }
+    }
+
+    fn send_whole(&mut self, to: &[PeerConnectionId], packet: &Packet) -> CoreResult {
+        codec::encode_into(&Message::Packet(packet), &mut self.encoded)
+            .map_err(|error| FatalError::Encode("a packet", error))?;
+        for connection in to {
+            self.io.send(connection.0, &self.encoded);
+        }
+        self.encoded.clear();
+        self.encoded.shrink_to(ENTRY_BYTES_MAX);
         Ok(())
     }
 
