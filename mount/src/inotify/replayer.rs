@@ -462,6 +462,10 @@ fn record_replay(view: &mut KernelView, case: &Case<'_>, steps: &[ReplayStep]) {
     if case.is_past() {
         return view.advance(ReplayProgress::ReplayedPast(case.znode, &case.remote, appeared));
     }
+    // Without an inode, an unreadable znode has no state, like a deleted one.
+    if case.now.is_none() && steps.is_empty() && view.has_become_unreadable(case.znode) {
+        return;
+    }
     // The creation of a directory does not report its data.
     let has_value = steps.iter().any(|step| match step.intent {
         Intent::Appear { shape, .. } | Intent::Modify { shape, .. } => !shape.is_directory(),

@@ -8,6 +8,8 @@ use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use znodefs::wire::Request;
+use znodefs::{Acl, Permissions};
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::{Background, Server, WireClient, Znoded, binary, free_port, wait_until};
 
@@ -106,6 +108,31 @@ fn a_stopped_helper_is_reported_and_replaced_and_its_events_arrive() {
     wait_until("it is reported", LIMIT, || events().starts_with("delayed"));
     watcher.wait_for("new");
     assert_eq!(events(), "all\n");
+}
+
+#[test]
+fn a_file_that_becomes_unreadable_and_is_evicted_before_a_late_replay_still_gets_its_deletion() {
+    let server = Znoded::start();
+    let mut client = WireClient::connect(&server.address());
+    client.create("/file", Some(b"1"));
+    let mount = server.mount(&[]);
+    let watcher = Background::start(&mount, "cat file; exec inotifywait -m -e create,delete .");
+    watcher.wait_for("Watches established.");
+    let helper = process("znode-replay", &mount);
+    send(helper, Signal::SIGSTOP);
+    client.create("/first", Some(b"1"));
+    mount.sh("sync -d .").ok();
+    let mut acl = Acl::open();
+    acl[0].permissions = Permissions::WRITE;
+    client.try_call(&Request::SetAcl { path: "/file", acl, version: -1 }).unwrap().unwrap();
+    mount.sh("sync -d .").ok();
+    mount.free_names();
+    mount.sh("sync -d .").ok();
+    send(helper, Signal::SIGCONT);
+    client.create("/second", Some(b"1"));
+    watcher.wait_for("./ CREATE second");
+    client.delete("/file").unwrap();
+    watcher.wait_for("./ DELETE file");
 }
 
 #[test]

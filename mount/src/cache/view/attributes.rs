@@ -206,6 +206,13 @@ impl KernelView {
         self.effects.wake();
     }
 
+    /// Returns whether an ACL has made an announced znode unreadable. Only
+    /// [a listing](Self::queue_hidden_deletions) can tell that it is gone.
+    pub(crate) fn has_become_unreadable(&self, znode: &str) -> bool {
+        let names = path::parent(znode).and_then(|parent| self.attributes.unreadable.get(parent));
+        names.and_then(|names| names.get(path::name(znode))).is_some_and(|it| it.was_readable)
+    }
+
     /// Records that a survey has found a znode that the mount may not read.
     pub(crate) fn found_unreadable(&mut self, znode: &str, as_of: Zxid) {
         if self.announced().child(znode).is_some() {
