@@ -246,6 +246,7 @@ impl TxnLog {
     }
 
     /// Lets the pending or next batch start a new segment. That batch waits for the header's sync.
+    #[cfg(any(test, feature = "harness"))]
     pub fn roll(&mut self) -> Result<(), LogError> {
         self.check_usable()?;
         if !self.is_stretched {
