@@ -65,18 +65,12 @@ impl Header {
     }
 }
 
-pub(crate) fn header_of(payload: &[u8]) -> [u8; HEADER_LENGTH] {
-    let mut header = [0; HEADER_LENGTH];
-    header[..2].copy_from_slice(&MAGIC.to_le_bytes());
-    header[2..4].copy_from_slice(&VERSION.to_le_bytes());
-    header[4..8].copy_from_slice(&(payload.len() as u32).to_le_bytes());
-    header[8..].copy_from_slice(&crc32c::crc32c(payload).to_le_bytes());
-    header
-}
-
 pub fn put_frame(out: &mut Vec<u8>, payload: &[u8]) {
     out.reserve(HEADER_LENGTH + payload.len());
-    out.extend_from_slice(&header_of(payload));
+    out.extend_from_slice(&MAGIC.to_le_bytes());
+    out.extend_from_slice(&VERSION.to_le_bytes());
+    out.extend_from_slice(&(payload.len() as u32).to_le_bytes());
+    out.extend_from_slice(&crc32c::crc32c(payload).to_le_bytes());
     out.extend_from_slice(payload);
 }
 

@@ -3,7 +3,6 @@
 
 mod shared_stream;
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -20,10 +19,6 @@ const READ_BUFFER_LENGTH: usize = 64 << 10;
 
 /// Number of bytes to write before other tasks of the thread run.
 const WRITE_LENGTH_MAX: usize = 256 << 10;
-
-/// The lengths of payloads that bypass the queue if the socket accepts them. Copying a shorter one
-/// costs less than a system call, and a longer one would keep the thread from reading.
-const UNQUEUED_LENGTHS: RangeInclusive<usize> = 64 << 10..=2 << 20;
 
 /// The shortest time between two reports of [`Received::Part`].
 const PART_INTERVAL: Duration = Duration::from_millis(10);
@@ -67,16 +62,13 @@ impl SendQueue {
         SendQueue { unsent: Mutex::default(), wake: Notify::new(), space: Notify::new() }
     }
 
-    /// Queues a frame, which leaves with the next [`send`](SendQueue::send) at the latest. Closes
-    /// the connection if more than `limit` bytes are unsent.
+    /// Queues a frame for the next [`send`](SendQueue::send). Closes the connection if more than
+    /// `limit` bytes are unsent.
     pub(super) fn push(&self, payload: &[u8], limit: usize) -> bool {
         let mut unsent = self.unsent.lock();
         if unsent.closed.is_some() || unsent.finishing {
             return false;
         }
-        let may_bypass = UNQUEUED_LENGTHS.contains(&payload.len())
-            && !unsent.writing
-            && unsent.after_stream.is_none();
         let queue = match &mut unsent.after_stream {
             Some(held) => held,
             None => &mut unsent.bytes,
@@ -88,12 +80,7 @@ impl SendQueue {
             self.close(&format!("disconnected slow peer: {count} bytes unsent"));
             return false;
         }
-        if may_bypass {
-            unsent.write_frame(payload);
-            self.space.notify_one();
-        } else {
-            frame::put_frame(queue, payload);
-        }
+        frame::put_frame(queue, payload);
         true
     }
 
@@ -204,16 +191,6 @@ impl SendQueue {
 }
 
 impl Unsent {
-    /// Writes a frame after the unsent ones, and queues what the socket does not accept.
-    fn write_frame(&mut self, payload: &[u8]) {
-        self.bytes.extend_from_slice(&frame::header_of(payload));
-        let count = match (self.write_now(), &self.socket) {
-            (true, Some(socket)) => socket.write_available(payload),
-            _ => 0,
-        };
-        self.bytes.extend_from_slice(&payload[count..]);
-    }
-
     /// Writes the unsent frames. Returns false if the connection's task has to send the rest.
     fn write_now(&mut self) -> bool {
         // The task sends a long queue in parts, without moving the rest.
