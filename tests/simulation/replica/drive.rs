@@ -193,8 +193,9 @@ impl World {
 
     /// Installs a received snapshot, or rejects it if the disk has no space.
     fn installed(&mut self, node: usize, zxid: Zxid) {
-        let newest = self.invariants.order.last();
         let Some(process) = &mut self.nodes[node].process else { return };
+        // The sender may be a deposed leader, whose tree has nothing of later epochs.
+        let newest = self.invariants.order.last_through(process.driver.zab().accepted_epoch());
         let replacements = process.service.database.replacements.load(Ordering::Acquire);
         if std::mem::replace(&mut process.replacements, replacements) == replacements {
             self.counts.snapshots_given_up += 1;

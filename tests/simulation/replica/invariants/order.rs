@@ -72,6 +72,12 @@ impl Order {
         count.checked_sub(1).map_or(Zxid::ZERO, |last| self.sequence[last].zxid)
     }
 
+    /// Returns the last committed transaction that was proposed in this epoch or an earlier one.
+    pub fn last_through(&self, epoch: Epoch) -> Zxid {
+        let mut zxids = self.sequence.iter().map(|committed| committed.zxid);
+        zxids.rfind(|zxid| zxid.epoch() <= epoch).unwrap_or(Zxid::ZERO)
+    }
+
     /// Returns a committed transaction.
     pub fn committed(&self, zxid: Zxid) -> Option<&Committed> {
         let place = self.sequence.binary_search_by_key(&zxid, |committed| committed.zxid).ok()?;
