@@ -21,17 +21,22 @@ pub struct Watcher {
     plain: Watch,
     /// Whether its file is gone.
     pub has_ended: bool,
+    /// Whether this step closes a file that the mount takes for deleted, since it has missed a rename.
+    pub closes_stale: bool,
 }
 
 impl Watcher {
     pub fn new(host: usize, inode: u64, [on_tmpfs, on_mount, plain]: [Watch; 3]) -> Watcher {
-        Watcher { host, inode, on_tmpfs, on_mount, plain, has_ended: false }
+        Watcher { host, inode, on_tmpfs, on_mount, plain, has_ended: false, closes_stale: false }
     }
 
     pub fn compare(&mut self, step: &Step, reference: &Reference) -> Result<(), String> {
         self.has_ended = reference.path(self.inode).is_none();
-        let plain = self.plain.take();
+        let (plain, closes_stale) = (self.plain.take(), std::mem::take(&mut self.closes_stale));
         self.wait(|expected, found| {
+            if closes_stale && matches!((expected, found), ([("CLOSE_WRITE", _)], [])) {
+                return Some(Accepted::MissedRename);
+            }
             if step.host == self.host && has_dropped_dentry(expected, found, &plain) {
                 return Some(Accepted::DroppedName);
             }

@@ -1,5 +1,6 @@
 //! One sequence: makes each step on tmpfs and on a mount, and stops at the first difference.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -26,6 +27,8 @@ struct Twins {
     on_tmpfs: Program,
     on_mount: Program,
     watchers: Vec<Watcher>,
+    /// The descriptors whose files were renamed during an outage of this host.
+    stale: BTreeSet<usize>,
 }
 
 pub struct Run<'a> {
@@ -59,11 +62,19 @@ impl Run<'_> {
         self.fleet.hosts[host].settle();
         let top = self.fleet.hosts[host].mount.join(self.fleet.sequences.to_string());
         let [on_tmpfs, on_mount] = [self.top.path().into(), top].map(Program::start);
-        self.twins[host] = Some(Twins { on_tmpfs, on_mount, watchers: Vec::new() });
+        let (watchers, stale) = Default::default();
+        self.twins[host] = Some(Twins { on_tmpfs, on_mount, watchers, stale });
     }
 
     fn read_tmpfs(&mut self) {
         self.reference.update(self.top.path(), self.fleet.hosts.each_ref().map(|it| it.is_cut));
+        let all = self.fleet.hosts.iter().zip(self.twins.iter_mut().flatten());
+        for (_, Twins { on_tmpfs, stale, .. }) in all.filter(|(host, _)| host.is_cut) {
+            let inode = |slot| on_tmpfs.inode((Start::Descriptor(slot), ""));
+            let has_left =
+                |slot: &usize| inode(*slot).is_some_and(|it| self.reference.has_left(it));
+            stale.extend(SLOTS.into_iter().filter(has_left));
+        }
     }
 
     fn twins(&self, host: usize) -> &Twins {
@@ -139,7 +150,8 @@ impl Run<'_> {
 
     fn watch(&mut self, step: &Step) {
         self.fleet.hosts[step.host].settle();
-        let Twins { on_tmpfs, on_mount, watchers } = self.twins[step.host].as_mut().expect("twins");
+        let Twins { on_tmpfs, on_mount, watchers, .. } =
+            self.twins[step.host].as_mut().expect("twins");
         let inode = step.paths().find_map(|path| on_tmpfs.inode(path));
         let inode = inode.filter(|inode| self.reference.path(*inode).is_some());
         let watches = [(&*on_tmpfs, IN_EXCL_UNLINK), (on_mount, IN_EXCL_UNLINK), (on_mount, 0)]
@@ -151,8 +163,12 @@ impl Run<'_> {
 
     fn call(&mut self, step: &Step) -> Result<(), End> {
         let starts: Vec<_> = step.paths().filter_map(|it| self.inode_at(step.host, it.0)).collect();
-        let Twins { on_tmpfs, on_mount, .. } = self.twins[step.host].as_ref().expect("twins");
+        let Twins { on_tmpfs, on_mount, watchers, stale } =
+            self.twins[step.host].as_mut().expect("twins");
         let (expected, mut found) = (on_tmpfs.call(step), on_mount.call(step));
+        if expected.is_ok() && step.closed_descriptor().is_some_and(|slot| stale.remove(&slot)) {
+            watchers.iter_mut().for_each(|watcher| watcher.closes_stale = true);
+        }
         if step.is("write append create fwrite truncate start-writer") && expected.is_ok() {
             let inode = step.paths().find_map(|path| on_tmpfs.inode(path)).expect("the file");
             let line = step.arguments.get(1).cloned().unwrap_or_default();

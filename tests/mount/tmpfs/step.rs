@@ -47,6 +47,12 @@ impl Step {
         Step { host, who, verb, arguments: words.collect() }
     }
 
+    /// Returns the descriptor that this call closes or replaces if it succeeds.
+    pub fn closed_descriptor(&self) -> Option<usize> {
+        let slot = self.arguments.last().filter(|_| self.is("open open-log close"))?;
+        slot.trim_end_matches(':').parse().ok()
+    }
+
     /// Returns whether the verb is one of these words.
     pub fn is(&self, verbs: &str) -> bool {
         verbs.split(' ').any(|verb| verb == self.verb)
