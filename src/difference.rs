@@ -1,9 +1,10 @@
 //! The differences between two texts, line by line. No I/O.
 
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use similar::{DiffTag, TextDiff};
+use similar::DiffTag;
+use similar::algorithms::{Capture, Compact, Replace, myers};
 
 /// After this time the search ends with differences that are correct, but not the fewest.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
@@ -17,8 +18,12 @@ pub fn changed_ranges(
 ) -> Vec<(Range<usize>, Range<usize>)> {
     let old: Vec<&str> = old.iter().map(AsRef::as_ref).collect();
     let new: Vec<&str> = new.iter().map(AsRef::as_ref).collect();
-    let diff = TextDiff::configure().timeout(SEARCH_TIME_MAX).diff_slices(&old, &new);
-    let changes = diff.ops().iter().filter(|operation| operation.tag() != DiffTag::Equal);
+    // The crate's shorter entry points would compile all of its algorithms.
+    let mut hook = Compact::new(Replace::new(Capture::new()), &old, &new);
+    let deadline = Some(Instant::now() + SEARCH_TIME_MAX);
+    let Ok(()) = myers::diff_deadline(&mut hook, &old, 0..old.len(), &new, 0..new.len(), deadline);
+    let operations = hook.into_inner().into_inner().into_ops();
+    let changes = operations.iter().filter(|operation| operation.tag() != DiffTag::Equal);
     changes.map(|operation| (operation.old_range(), operation.new_range())).collect()
 }
 
