@@ -396,9 +396,10 @@ mod tests {
     #[tokio::test]
     async fn a_failed_connection_reports_every_address() {
         let mut learner = replica(2, 4096).await;
-        let unused = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        // A bound socket that does not listen refuses connections and reserves its port.
+        let unused = tokio::net::TcpSocket::new_v4().unwrap();
+        unused.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         let address = unused.local_addr().unwrap().to_string();
-        drop(unused);
         learner.port.set_peers(HashMap::from([(ServerId(1), vec![address.clone()])]));
         learner.port.connect(ServerId(1));
         let PortEvent::ConnectFailed { reason, .. } = learner.next().await else {

@@ -153,9 +153,10 @@ fn hello(id: u32) -> Hello {
 async fn both_replicas_of_a_pair_report_connection_errors() {
     for own_id in [1, 3] {
         let mut one = replica(own_id, ENSEMBLE, 1 << 20).await;
-        let unused = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        // A bound socket that does not listen refuses connections and reserves its port.
+        let unused = tokio::net::TcpSocket::new_v4().unwrap();
+        unused.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         let address = unused.local_addr().unwrap().to_string();
-        drop(unused);
         let peers =
             [(ServerId(2), address.clone()), (ServerId(4), "no-such-host.invalid:1".into())];
         one.links.set_peers(peers.map(|(id, address)| (id, vec![address])).into());
