@@ -12,6 +12,7 @@ on_steady_znoded![
 fn each_touch_is_a_change_of_attributes(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir -p top/d; touch top/restart.txt; echo x > top/f").ok();
     mounts.znode(&["create", "/top/foreign", "x"]).ok();
+    mounts.there.sh("sync -d .").ok();
     let watching = Inotifywait::without_subdirectories(&mounts.here.join("top"));
     let names = ["restart.txt", "f", "restart.txt", "foreign"];
     for (earlier, name) in names.iter().enumerate() {

@@ -72,8 +72,8 @@ fn changes_of_a_directorys_data_are_reported(mounts: &mut TwoMounts) {
     mounts.znode(&["set", "/d", "one"]).ok();
     watching.wait_for("CREATE d/@data");
     mounts.znode(&["set", "/d", "two"]).ok();
-    assert!(mounts.here.sh("cat d/@data").ok().starts_with("two"));
-    mounts.there.sh("rm d/@data").ok();
+    assert!(mounts.here.sh("sync -d .; cat d/@data").ok().starts_with("two"));
+    mounts.there.sh("sync -d .; rm d/@data").ok();
     watching.wait_for("DELETE d/@data");
     assert_eq!(mounts.here.sh("ls d").ok(), "");
 }

@@ -33,7 +33,7 @@ fn ten_waiters_get_the_lock_in_order(world: &World) {
     }
     drop(holder);
     waiters.iter_mut().for_each(|waiter| assert_eq!(waiter.code(), 0));
-    assert_eq!(world.sh("tr '\\n' ' ' < order").ok(), "0 1 2 3 4 5 6 7 8 9 ");
+    assert_eq!(world.sh("sync -d .; tr '\\n' ' ' < order").ok(), "0 1 2 3 4 5 6 7 8 9 ");
     wait_for_contenders(world, 0);
 }
 
