@@ -5,6 +5,9 @@ use std::process::Command;
 
 use znodefs_tests::{Background, Mount, Shell, World, on_every_backend};
 
+/// Takes the lock of `f` and unlocks it. Unlike a close, an unlock waits for the release.
+const LOCK_AND_UNLOCK: &str = "exec 9<f; flock -w 20 9 && flock -u 9";
+
 fn python(place: &Path, script: &str) -> znodefs_tests::Ran {
     Shell::new(place).run(Command::new("/usr/bin/python3").arg("-c").arg(script))
 }
@@ -17,10 +20,11 @@ fn one_holder_excludes_all_others_everywhere(world: &World) {
     for mount in [&world.mount, &there] {
         assert_eq!(mount.sh("flock -n f true").code, 1);
         assert_eq!(mount.sh("flock -n -s f true").code, 1);
-        assert_eq!(mount.sh("flock -n other true").code, 0, "another file is free");
+        let other = "exec 9>>other; flock -n 9 && flock -u 9";
+        assert_eq!(mount.sh(other).code, 0, "another file is free");
     }
     holder.process().kill();
-    there.sh("flock -w 20 f true").ok();
+    there.sh(LOCK_AND_UNLOCK).ok();
     world.sh("flock -n f true").ok();
 }
 
@@ -71,7 +75,7 @@ except BlockingIOError: print('held')";
     let here = python(&world.mount, ask).ok();
     let pid = holder_pid(holder);
     assert_eq!(here, format!("1 0 0 0 {pid}\nheld\n"));
-    assert_eq!(world.sh("flock -w 20 f true").code, 0, "gone with its holder");
+    assert_eq!(world.sh(LOCK_AND_UNLOCK).code, 0, "gone with its holder");
     // F_UNLCK is 2.
     assert!(python(&there, ask).ok().starts_with("2 "));
 }
