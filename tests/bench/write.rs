@@ -86,8 +86,7 @@ impl Subject {
     fn start(program: &Path) -> Subject {
         let mut ensemble = Ensemble::configure(3, 0, "");
         ensemble.set_program(program.to_owned(), Vec::new());
-        ensemble.ids().into_iter().for_each(|id| ensemble.start_member(id));
-        ensemble.ids().into_iter().for_each(|id| ensemble.wait_until_serving(id));
+        ensemble.start_all();
         let leader = ensemble.leader();
         let followers: Vec<u8> = ensemble.ids().into_iter().filter(|id| *id != leader).collect();
         WireClient::connect(&ensemble.address(leader)).create(PATH, Some(DATA));

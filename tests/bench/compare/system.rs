@@ -96,8 +96,7 @@ fn start_znoded(program: &Path, settings: &str, disks: Option<&SlowDisks>) -> Bo
         Some(disks) => disks.preload(&mut ensemble, program, Vec::new()),
         None => ensemble.set_program(program.to_owned(), Vec::new()),
     }
-    (1..=3).for_each(|id| ensemble.start_member(id));
-    (1..=3).for_each(|id| ensemble.wait_until_serving(id));
+    ensemble.start_all();
     Box::new(ensemble)
 }
 

@@ -37,8 +37,7 @@ impl SlowDisks {
     pub fn start_ensemble(&self, voters: u8, settings: &str) -> Ensemble {
         let mut ensemble = Ensemble::configure(voters, 0, settings);
         self.preload(&mut ensemble, &binary("znoded"), Vec::new());
-        (1..=voters).for_each(|id| ensemble.start_member(id));
-        (1..=voters).for_each(|id| ensemble.wait_until_serving(id));
+        ensemble.start_all();
         ensemble
     }
 

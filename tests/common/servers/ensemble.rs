@@ -46,13 +46,14 @@ impl Ensemble {
     /// Like [`Ensemble::start`], with more lines for every configuration file.
     pub fn start_with(voters: u8, observers: u8, settings: &str) -> Ensemble {
         let mut ensemble = Ensemble::configure(voters, observers, settings);
-        for id in ensemble.ids() {
-            ensemble.start_member(id);
-        }
-        for id in ensemble.ids() {
-            ensemble.wait_until_serving(id);
-        }
+        ensemble.start_all();
         ensemble
+    }
+
+    /// Starts all members, and waits until they serve.
+    pub fn start_all(&mut self) {
+        self.ids().into_iter().for_each(|id| self.start_member(id));
+        self.ids().into_iter().for_each(|id| self.wait_until_serving(id));
     }
 
     /// Chooses ports and directories without starting any member.

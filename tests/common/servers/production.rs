@@ -64,15 +64,9 @@ impl Production {
         let hosts = names.map(|name| Host::new(name, &files, ensemble.connect_string())).collect();
         let turn = AtomicUsize::new(0);
         let mut production = Production { ensemble, hosts, turn, gateways, files };
-        production.start_replicas();
+        production.ensemble.start_all();
         production.give_root_to_service_user();
         production
-    }
-
-    fn start_replicas(&mut self) {
-        let ids = self.ensemble.ids();
-        ids.iter().for_each(|id| self.ensemble.start_member(*id));
-        ids.iter().for_each(|id| self.ensemble.wait_until_serving(*id));
     }
 
     fn give_root_to_service_user(&self) {
@@ -130,7 +124,7 @@ impl Server for Production {
 
     fn start_again(&mut self) {
         self.ensemble.kill_at_once(&self.ensemble.ids());
-        self.start_replicas();
+        self.ensemble.start_all();
     }
 
     /// Scripts run as root here, since tests of any server also use the files themselves.

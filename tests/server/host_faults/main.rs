@@ -23,8 +23,7 @@ fn start_through_shell(ensemble: &mut Ensemble, before: &str, redirections: &str
     let znoded = binary("znoded");
     let script = format!("{before} exec '{}' \"$@\" {redirections}", znoded.display());
     ensemble.set_program("sh".into(), ["-c", &script, "znoded"].map(str::to_string).to_vec());
-    ensemble.ids().into_iter().for_each(|id| ensemble.start_member(id));
-    ensemble.ids().into_iter().for_each(|id| ensemble.wait_until_serving(id));
+    ensemble.start_all();
 }
 
 /// Clients that write continuously.

@@ -59,8 +59,7 @@ fn ensemble_of(old: &Path) -> Ensemble {
 }
 
 fn start(ensemble: &mut Ensemble) {
-    ensemble.ids().into_iter().for_each(|id| ensemble.start_member(id));
-    ensemble.ids().into_iter().for_each(|id| ensemble.wait_until_serving(id));
+    ensemble.start_all();
 }
 
 fn killed_members_continue(release: &str) {

@@ -17,8 +17,7 @@ fn a_leader_with_a_frozen_disk_hands_over_and_serves_no_old_values() {
     let mut ensemble = Ensemble::configure(3, 0, "");
     let disk = |id: u8| SmallDisk::freezable(&ensemble.data_directory(id), 192);
     let disks: Vec<SmallDisk> = ensemble.ids().into_iter().map(disk).collect();
-    ensemble.ids().into_iter().for_each(|id| ensemble.start_member(id));
-    ensemble.ids().into_iter().for_each(|id| ensemble.wait_until_serving(id));
+    ensemble.start_all();
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, 8);
     load.wait_for(100);

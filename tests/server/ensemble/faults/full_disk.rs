@@ -22,8 +22,7 @@ fn ensemble_on_small_disks(small: &[u8], settings: &str) -> (Ensemble, Vec<Small
     let mut ensemble = Ensemble::configure(3, 0, settings);
     let disk = |id: &u8| SmallDisk::mount(&ensemble.data_directory(*id), MEGABYTES);
     let disks = small.iter().map(disk).collect();
-    ensemble.ids().into_iter().for_each(|id| ensemble.start_member(id));
-    ensemble.ids().into_iter().for_each(|id| ensemble.wait_until_serving(id));
+    ensemble.start_all();
     (ensemble, disks)
 }
 
