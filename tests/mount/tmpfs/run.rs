@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use znodefs_tests::local_disk::Accepted;
 
 use crate::events::Watcher;
-use crate::fleet::Fleet;
+use crate::fleet::{Fleet, SWEEPER};
 use crate::judge::{Case, Identities};
 use crate::program::Program;
 use crate::reference::Reference;
@@ -114,6 +114,8 @@ impl Run<'_> {
             self.call(step)?;
         }
         self.read_tmpfs();
+        self.record_accesses(step);
+        self.identities.relocate(&self.reference);
         for (number, host) in self.fleet.hosts.iter().enumerate() {
             if !host.is_cut && self.identities.end_instant(number) {
                 host.settle();
@@ -123,6 +125,21 @@ impl Run<'_> {
             self.identities.replace(host, new);
         }
         self.tell_hosts(step).map_err(End::Difference)
+    }
+
+    fn record_accesses(&mut self, step: &Step) {
+        for (host, Twins { on_tmpfs, watchers, .. }) in self.twins.iter().flatten().enumerate() {
+            let accessed = &mut self.identities.accessed[host];
+            if host == SWEEPER || host == step.host && step.is("remount restart") {
+                accessed.clear();
+            }
+            let held = SLOTS.map(Start::Descriptor).into_iter().chain([Start::WorkingDirectory]);
+            let paths =
+                held.map(|start| (start, "")).chain(step.paths().filter(|_| host == step.host));
+            let watched = watchers.iter().map(|watcher| watcher.inode);
+            let inodes = paths.filter_map(|path| on_tmpfs.inode(path)).chain(watched);
+            accessed.extend(inodes.flat_map(|inode| self.reference.ancestors(inode)));
+        }
     }
 
     /// Only a `hard` mount promises the order of several writers.
