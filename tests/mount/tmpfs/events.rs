@@ -21,21 +21,21 @@ pub struct Watcher {
     plain: Watch,
     /// Whether its file is gone.
     pub has_ended: bool,
-    /// Whether this step closes a file that the mount takes for deleted, since it has missed a rename.
-    pub closes_stale: bool,
+    /// Why the events of this step may carry an old name.
+    pub old_name: Option<Accepted>,
 }
 
 impl Watcher {
     pub fn new(host: usize, inode: u64, [on_tmpfs, on_mount, plain]: [Watch; 3]) -> Watcher {
-        Watcher { host, inode, on_tmpfs, on_mount, plain, has_ended: false, closes_stale: false }
+        Watcher { host, inode, on_tmpfs, on_mount, plain, has_ended: false, old_name: None }
     }
 
     pub fn compare(&mut self, step: &Step, reference: &Reference) -> Result<(), String> {
         self.has_ended = reference.path(self.inode).is_none();
-        let (plain, closes_stale) = (self.plain.take(), std::mem::take(&mut self.closes_stale));
+        let (plain, old_name) = (self.plain.take(), self.old_name.take());
         self.wait(|expected, found| {
-            if closes_stale && matches!((expected, found), ([("CLOSE_WRITE", _)], [])) {
-                return Some(Accepted::MissedRename);
+            if old_name.is_some() && expected.iter().chain(found).all(is_of_open_child) {
+                return old_name;
             }
             if step.host == self.host && has_dropped_dentry(expected, found, &plain) {
                 return Some(Accepted::DroppedName);
@@ -133,6 +133,11 @@ impl Watcher {
             () => return None,
         })
     }
+}
+
+/// Returns whether a directory can get this event for a call on a descriptor of its child.
+fn is_of_open_child((kind, name): &Event) -> bool {
+    ["MODIFY", "ATTRIB", "CLOSE_WRITE"].contains(kind) && !name.is_empty()
 }
 
 /// Returns whether only the watch with `IN_EXCL_UNLINK` lacks events, and only those of writes.

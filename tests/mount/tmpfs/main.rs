@@ -3,6 +3,7 @@
 //!
 //! Each mount catches up after each change. Lag and races are the subject of `cache::local_disk`.
 
+mod dentries;
 mod events;
 mod fleet;
 mod generator;

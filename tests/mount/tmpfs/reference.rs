@@ -89,6 +89,10 @@ impl Reference {
         self.before.get(&inode).is_some_and(|(path, _)| self.path(inode) != Some(path))
     }
 
+    pub fn was_renamed(&self, inode: u64) -> bool {
+        self.has_left(inode) && self.path(inode).is_some()
+    }
+
     /// Returns whether the last step has left all names, modes, owners and lengths as they were.
     pub fn is_unchanged(&self) -> bool {
         let shown = |(path, it): &(String, Metadata)| (path.clone(), it.mode(), it.uid(), it.len());

@@ -1,6 +1,5 @@
 //! One sequence: makes each step on tmpfs and on a mount, and stops at the first difference.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -9,6 +8,7 @@ use libc::IN_EXCL_UNLINK;
 use tempfile::TempDir;
 use znodefs_tests::local_disk::Accepted;
 
+use crate::dentries::Dentries;
 use crate::events::Watcher;
 use crate::fleet::{Fleet, SWEEPER};
 use crate::judge::{Case, Identities};
@@ -27,8 +27,7 @@ struct Twins {
     on_tmpfs: Program,
     on_mount: Program,
     watchers: Vec<Watcher>,
-    /// The descriptors whose files were renamed during an outage of this host.
-    stale: BTreeSet<usize>,
+    dentries: Dentries,
 }
 
 pub struct Run<'a> {
@@ -62,18 +61,20 @@ impl Run<'_> {
         self.fleet.hosts[host].settle();
         let top = self.fleet.hosts[host].mount.join(self.fleet.sequences.to_string());
         let [on_tmpfs, on_mount] = [self.top.path().into(), top].map(Program::start);
-        let (watchers, stale) = Default::default();
-        self.twins[host] = Some(Twins { on_tmpfs, on_mount, watchers, stale });
+        let (watchers, dentries) = Default::default();
+        self.twins[host] = Some(Twins { on_tmpfs, on_mount, watchers, dentries });
     }
 
     fn read_tmpfs(&mut self) {
         self.reference.update(self.top.path(), self.fleet.hosts.each_ref().map(|it| it.is_cut));
         let all = self.fleet.hosts.iter().zip(self.twins.iter_mut().flatten());
-        for (_, Twins { on_tmpfs, stale, .. }) in all.filter(|(host, _)| host.is_cut) {
-            let inode = |slot| on_tmpfs.inode((Start::Descriptor(slot), ""));
-            let has_left =
-                |slot: &usize| inode(*slot).is_some_and(|it| self.reference.has_left(it));
-            stale.extend(SLOTS.into_iter().filter(has_left));
+        for (host, Twins { on_tmpfs, dentries, .. }) in all {
+            for slot in SLOTS {
+                let inode = on_tmpfs.inode((Start::Descriptor(slot), ""));
+                if inode.is_some_and(|it| self.reference.was_renamed(it)) {
+                    dentries.rename(slot, host.is_cut);
+                }
+            }
         }
     }
 
@@ -180,11 +181,19 @@ impl Run<'_> {
 
     fn call(&mut self, step: &Step) -> Result<(), End> {
         let starts: Vec<_> = step.paths().filter_map(|it| self.inode_at(step.host, it.0)).collect();
-        let Twins { on_tmpfs, on_mount, watchers, stale } =
+        let Twins { on_tmpfs, on_mount, watchers, dentries } =
             self.twins[step.host].as_mut().expect("twins");
         let (expected, mut found) = (on_tmpfs.call(step), on_mount.call(step));
-        if expected.is_ok() && step.closed_descriptor().is_some_and(|slot| stale.remove(&slot)) {
-            watchers.iter_mut().for_each(|watcher| watcher.closes_stale = true);
+        if expected.is_ok() {
+            let is_renamed = step
+                .paths()
+                .filter_map(|it| on_tmpfs.inode(it))
+                .any(|it| self.reference.was_renamed(it));
+            let is_remote =
+                self.steps.iter().nth_back(1).is_some_and(|last| last.host != step.host);
+            // A host with watchers has waited for the replay.
+            let old_name = dentries.call(step, is_renamed && is_remote && watchers.is_empty());
+            watchers.iter_mut().for_each(|watcher| watcher.old_name = old_name);
         }
         if step.is("write append create fwrite truncate start-writer") && expected.is_ok() {
             let inode = step.paths().find_map(|path| on_tmpfs.inode(path)).expect("the file");
