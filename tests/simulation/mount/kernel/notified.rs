@@ -36,13 +36,11 @@ impl Machine {
             self.resize(inode, parent, name)?;
             let is_write = command.action == ReplayAction::Write;
             let is_skipped = is_write && self.mutation == Some(Mutation::SkipRepeatedEvents);
-            if command.action != ReplayAction::Close && !is_skipped {
+            if (is_write || command.action == ReplayAction::Modify) && !is_skipped {
                 self.notify(inode, FileEvent::Modify);
             }
-            if !is_write {
-                self.notify(inode, FileEvent::CloseWrite);
-            }
             if matches!(command.action, ReplayAction::Modify | ReplayAction::Close) {
+                self.notify(inode, FileEvent::CloseWrite);
                 self.notify_entry(parent, EntryEvent::CloseWrite, name);
             }
             return Ok(());
