@@ -12,6 +12,7 @@ const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
 const SHORT_LINES_MAX: usize = 10;
 
 /// Returns the indexes of the lines in `old` and of those that replace them in `new`, in order.
+#[allow(clippy::disallowed_methods, reason = "`similar` reads the real clock")]
 pub fn changed_ranges(
     old: &[impl AsRef<str>],
     new: &[impl AsRef<str>],
