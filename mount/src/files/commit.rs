@@ -1,4 +1,6 @@
 //! Commits the open files that the [`policy`](super::policy) selects, each with one `setData`.
+//!
+//! Commits are not cancel safe: the future owns the changes that it has taken out of the buffer.
 
 mod interim;
 mod logs;
@@ -237,6 +239,7 @@ impl Committer {
         recipient: ErrorRecipient,
     ) -> Result<()> {
         let _turn = file.committing.lock().await;
+        debug_assert!(!file.state().has_commit_in_flight(), "a commit was cancelled");
         self.resolve_in_doubt_append(file).await?;
         let Some((mut pending, mut stage)) = self.begin(file, trigger) else { return Ok(()) };
         let fences = self.fences_of_commit(file);

@@ -547,6 +547,10 @@ impl OpenFile {
         self.origin == Origin::Temporary || (self.mode.read && self.changes.pads(length))
     }
 
+    pub(super) fn has_commit_in_flight(&self) -> bool {
+        self.committing.is_some()
+    }
+
     /// Starts to commit all pending changes, if any. Only one commit may be pending.
     pub(crate) fn begin_commit(&mut self) -> Option<Commit> {
         (self.is_changed() && self.committing.is_none()).then(|| self.take_changes())

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::Errno;
+use tokio::sync::oneshot::error::TryRecvError;
 use znodefs::Stat;
 use znodefs::client::Operations;
 
@@ -146,18 +147,19 @@ async fn forget_lost(fs: &Filesystem, thread: u32, new: NewZnode) {
 
 /// Spawns a task that deletes a lock's znode once `ended` reports the exit of its process.
 pub(super) fn end_with(fs: &Filesystem, id: LockId, ended: Waiting<()>) {
-    let dropped = fs.locks.registry().ended(id);
+    let mut dropped = fs.locks.registry().ended(id);
     let locks = fs.locks.clone();
     let committer = fs.committer.clone();
     tokio::spawn(async move {
-        let ended = async {
-            ended.await;
-            committer.wait_for_commits_under(id).await;
-        };
         tokio::select! {
             biased;
-            _ = dropped => {}
-            () = ended => drop(expire(&locks, &committer, id).await),
+            _ = &mut dropped => return,
+            () = ended => {}
+        }
+        // Not a branch of the `select!`, since commits are not cancel safe.
+        committer.wait_for_commits_under(id).await;
+        if dropped.try_recv() == Err(TryRecvError::Empty) {
+            expire(&locks, &committer, id).await;
         }
     });
 }
