@@ -275,10 +275,12 @@ impl KernelView {
     }
 
     /// Returns whether programs may know a znode or its absence, so that changes must be replayed.
+    /// After a queued change, later ones are always queued: a program may access the directory
+    /// before the replay, which must not end with an outdated state.
     fn concerns(&self, znode: &str) -> bool {
         self.is_in_accessed_directory(znode)
             || self.inodes.at_path(znode).next().is_some()
-            || self.changes().is_renamed(znode)
+            || self.changes().is_pending(znode)
     }
 
     fn is_in_accessed_directory(&self, znode: &str) -> bool {

@@ -500,6 +500,11 @@ impl RemoteChanges {
         ends.any(|end| path::is_within(znode, end))
     }
 
+    /// Returns the directories that have changes to replay.
+    pub(crate) fn directories(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.directories.keys()
+    }
+
     /// Returns the name of each change to replay in a directory.
     pub(crate) fn names_in(&self, directory: &str) -> impl Iterator<Item = &str> {
         let numbers = self.directories.get(directory).into_iter().flat_map(|queue| &queue.numbers);

@@ -172,6 +172,7 @@ impl Sweeper<'_> {
     /// Returns the directories whose changes matter to the kernel.
     pub(crate) fn held_directories(&self) -> BTreeSet<Arc<str>> {
         let mut held = BTreeSet::from_iter(self.announcer.announced.directories());
+        held.extend(self.announcer.changes.directories().cloned());
         for inode in self.inodes.iter().filter(|inode| inode.is_accessed && inode.is_live()) {
             if inode.shape.is_directory() {
                 held.insert(inode.path.clone());

@@ -103,3 +103,15 @@ fn a_file_deleted_right_after_a_commit_keeps_the_committed_content() {
     view.replies.keep_committed(asked, &inode, value(3, "new"));
     assert_eq!(view.replies.removed.last(&file), Some(value(3, "new")));
 }
+
+#[test]
+fn a_queued_deletion_is_followed_by_the_next_creation_even_in_a_forgotten_directory() {
+    let (mut view, directory, file) = view();
+    report(&mut view, EventType::NodeDeleted, "/d/g", 3);
+    view.forget(file, 1, true);
+    view.forget(directory, 1, true);
+    assert!(view.sweeper().held_directories().contains("/d"));
+    report(&mut view, EventType::NodeCreated, "/d/g", 4);
+    report(&mut view, EventType::NodeCreated, "/d/other", 5);
+    assert_eq!(Vec::from_iter(view.changes().names_in("/d")), ["g", "g"]);
+}
