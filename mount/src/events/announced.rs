@@ -221,10 +221,20 @@ impl Announced {
         self.due.entry(znode.into()).or_insert(reported_up_to);
     }
 
-    /// Records that the differences found by comparisons were replayed.
-    pub(super) fn settle(&mut self, znode: &str) {
+    /// Makes the next comparison report a znode as created if it exists, and otherwise as deleted,
+    /// since watchers may know an earlier znode at its path.
+    pub(super) fn leave_to_comparison(&mut self, znode: &str) {
+        self.mark_replaced(znode);
+        self.seen.insert(znode.into());
+    }
+
+    /// Records that no difference found by a comparison is queued any more. `is_reported` is false
+    /// if the last replay was skipped because a local change had overtaken it.
+    pub(super) fn settle(&mut self, znode: &str, is_reported: bool) {
         self.due.remove(znode);
-        self.seen.remove(znode);
+        if is_reported {
+            self.seen.remove(znode);
+        }
     }
 
     /// Returns the transaction up to which changes of a znode were reported, if some may have been
@@ -506,8 +516,8 @@ mod tests {
         announced.mark_announced("/d/a", child(11, AnnouncedKind::File));
         announced.mark_deleted("/d/b");
         assert_eq!(announced.missed_of("/d/b"), Some(Zxid(10)), "an older change was replayed");
-        announced.settle("/d/a");
-        announced.settle("/d/b");
+        announced.settle("/d/a", true);
+        announced.settle("/d/b", true);
         assert_eq!(announced.missed_of("/d/a"), None);
         assert_eq!(announced.names("/d").len(), 2);
         assert!(announced.due.is_empty() && announced.len() == 2);

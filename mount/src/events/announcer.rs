@@ -111,7 +111,7 @@ impl Announcer {
         answered: Zxid,
     ) {
         if !self.changes.queue_suffixed(znode, shape, answered) {
-            self.announced.mark_replaced(znode);
+            self.announced.leave_to_comparison(znode);
             self.miss(Zxid(czxid.0 - 1));
         }
     }
@@ -237,6 +237,7 @@ impl Announcer {
 
     /// Removes a replayed change from the queue.
     pub(crate) fn finish(&mut self, znode: &str, number: u64) {
+        let is_reported = !self.changes.is_overtaken(znode);
         self.changes.finish(number);
         if self.changes.is_empty() {
             self.set_here = HashMap::new();
@@ -244,7 +245,7 @@ impl Announcer {
             self.set_here.remove(znode);
         }
         if !self.changes.has_compared(znode) {
-            self.announced.settle(znode);
+            self.announced.settle(znode, is_reported);
         }
     }
 }

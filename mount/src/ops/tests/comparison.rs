@@ -611,6 +611,18 @@ async fn a_name_that_was_created_with_a_suffix_and_deleted_unnoticed_is_reported
 }
 
 #[tokio::test]
+async fn a_full_queue_does_not_hide_the_deletion_of_a_name_that_was_recreated_with_a_suffix() {
+    let (mount, filesystem) = announcing().await;
+    filesystem.cache.announcer().changes.limits.all = 0;
+    miss(&mount, &filesystem);
+    mount.tree.delete("/d/directory");
+    filesystem.forget(mount.mkdir("/d/directory@eph").await.unwrap().attributes.ino.0, 1);
+    mount.tree.delete("/d/directory");
+    filesystem.cache.announcer().changes.limits = Default::default();
+    assert_eq!(found(&filesystem).await, ["/d/directory"]);
+}
+
+#[tokio::test]
 async fn a_failed_comparison_keeps_what_was_missed() {
     let (mount, filesystem) = announcing().await;
     miss(&mount, &filesystem);
