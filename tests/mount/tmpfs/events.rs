@@ -14,7 +14,7 @@ const LIMIT: Duration = Duration::from_secs(10);
 
 pub struct Watcher {
     host: usize,
-    pub inode: u64,
+    inode: u64,
     on_tmpfs: Watch,
     on_mount: Watch,
     /// On the mount too, but without `IN_EXCL_UNLINK`.

@@ -1,6 +1,6 @@
 //! Compares the replies of tmpfs and a mount, and finds the accepted difference that explains them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use nix::errno::Errno::{EISDIR, ENOENT, ENOTDIR, ESTALE};
 use znodefs_tests::local_disk::Accepted;
@@ -13,8 +13,6 @@ use crate::step::{HOSTS, Start, Step};
 pub struct Identities {
     /// For each host and inode number of tmpfs, the number that the mount has shown.
     shown: [BTreeMap<u64, u64>; HOSTS],
-    /// For each host, the inodes that paths have led to or through since it last forgot its names.
-    pub accessed: [BTreeSet<u64>; HOSTS],
     /// For each host, the file that another host has renamed over another in the last step.
     published: [Option<u64>; HOSTS],
     /// The hosts and descriptors that have opened such a file.
@@ -81,17 +79,6 @@ impl Identities {
     /// Forgets the numbers that only a running mount keeps.
     pub fn restart(&mut self, host: usize, reference: &Reference) {
         self.shown[host].retain(|file, _| !reference.replacements.contains(file));
-    }
-
-    /// Forgets the numbers of what the last step has moved to another directory, on the hosts that
-    /// have accessed neither it nor that directory.
-    pub fn relocate(&mut self, reference: &Reference) {
-        let Some((moved, directory)) = reference.relocation() else { return };
-        for (shown, accessed) in self.shown.iter_mut().zip(&self.accessed) {
-            if !accessed.contains(&moved) && !accessed.contains(&directory) {
-                shown.retain(|file, _| !reference.has_left(*file));
-            }
-        }
     }
 
     /// Records that a host has renamed a file over another. Other mounts may keep the target's number.

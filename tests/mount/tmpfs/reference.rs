@@ -62,20 +62,8 @@ impl Reference {
 
     /// Returns whether an inode or a directory above it is one of these.
     pub fn is_within(&self, inode: u64, inodes: &BTreeSet<u64>) -> bool {
-        self.ancestors(inode).any(|it| inodes.contains(&it))
-    }
-
-    /// Returns an inode and the directories above it.
-    pub fn ancestors(&self, inode: u64) -> impl Iterator<Item = u64> {
         std::iter::successors(Some(inode), |it| parent(&self.tree, *it))
-    }
-
-    /// Returns the inode that the last step has moved to another directory, and that directory.
-    pub fn relocation(&self) -> Option<(u64, u64)> {
-        self.before.keys().find_map(|inode| {
-            let directory = parent(&self.tree, *inode)?;
-            (parent(&self.before, *inode)? != directory).then_some((*inode, directory))
-        })
+            .any(|it| inodes.contains(&it))
     }
 
     /// Returns the old and the new inode of a name, if the last step has renamed one over the other.

@@ -10,7 +10,7 @@ use znodefs_tests::local_disk::Accepted;
 
 use crate::dentries::Dentries;
 use crate::events::Watcher;
-use crate::fleet::{Fleet, SWEEPER};
+use crate::fleet::Fleet;
 use crate::judge::{Case, Identities};
 use crate::program::Program;
 use crate::reference::Reference;
@@ -114,11 +114,11 @@ impl Run<'_> {
         } else {
             self.call(step)?;
         }
+        // Only the one step after a rename may race with its replay.
+        let follows_rename = self.reference.tree.keys().any(|it| self.reference.was_renamed(*it));
         self.read_tmpfs();
-        self.record_accesses(step);
-        self.identities.relocate(&self.reference);
         for (number, host) in self.fleet.hosts.iter().enumerate() {
-            if !host.is_cut && self.identities.end_instant(number) {
+            if !host.is_cut && (self.identities.end_instant(number) || follows_rename) {
                 host.settle();
             }
         }
@@ -126,21 +126,6 @@ impl Run<'_> {
             self.identities.replace(host, new);
         }
         self.tell_hosts(step).map_err(End::Difference)
-    }
-
-    fn record_accesses(&mut self, step: &Step) {
-        for (host, Twins { on_tmpfs, watchers, .. }) in self.twins.iter().flatten().enumerate() {
-            let accessed = &mut self.identities.accessed[host];
-            if host == SWEEPER || host == step.host && step.is("remount restart") {
-                accessed.clear();
-            }
-            let held = SLOTS.map(Start::Descriptor).into_iter().chain([Start::WorkingDirectory]);
-            let paths =
-                held.map(|start| (start, "")).chain(step.paths().filter(|_| host == step.host));
-            let watched = watchers.iter().map(|watcher| watcher.inode);
-            let inodes = paths.filter_map(|path| on_tmpfs.inode(path)).chain(watched);
-            accessed.extend(inodes.flat_map(|inode| self.reference.ancestors(inode)));
-        }
     }
 
     /// Only a `hard` mount promises the order of several writers.

@@ -125,17 +125,16 @@ impl KernelView {
         }
     }
 
-    /// Moves the inodes at and below the source of a rename, if programs may hold any. The replay
-    /// calls this again for the inodes that late replies have added.
+    /// Moves the inodes at and below the source of a rename. The replay calls this again for the
+    /// inodes that late replies have added.
     pub(crate) fn move_inodes(&mut self, rename: &Rename) {
         let held = self.inodes.within(&rename.from).into_iter();
         let held = held.filter_map(|number| self.inodes.get(number));
         let mut moved: Vec<_> =
             held.filter(|it| self.pending_renames().is_moved_by(it, rename)).cloned().collect();
-        // Even an inode that only the helper has seen moves into an accessed directory. Left
-        // behind, it would occupy the inode number that the target needs.
-        let is_shown = !rename.keeps_target && self.is_in_accessed_directory(&rename.to);
-        if !moved.iter().any(|inode| inode.is_accessed || is_shown) {
+        // Even an inode that only the helper has seen moves to a new znode. Left behind, it would
+        // occupy the inode number that the target needs.
+        if !moved.iter().any(|inode| inode.is_accessed || !rename.keeps_target) {
             return;
         }
         // The helper renames the first inode, so put retired ones last.
