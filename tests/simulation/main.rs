@@ -179,6 +179,11 @@ fn the_removal_of_a_lock_does_not_cancel_a_bystanders_commit() {
 }
 
 #[test]
+fn the_removal_of_an_ended_lock_spares_the_next_holder_on_zookeeper() {
+    assert!(total_of_mounts([71246]).locks > 0);
+}
+
+#[test]
 fn mounts_act_like_a_local_disk_for_a_few_seeds() {
     for level in [Level::Oracle, Level::Fresh] {
         assert!(total_at(level, 0..FEW_MOUNT_SEEDS).changes > 0);

@@ -100,16 +100,17 @@ async fn refusal(fs: &Filesystem, topic: Topic, lock: (String, Znode), remedy: &
 
 /// Fails if a znode in the directory `parent` belongs to a lock that another mount holds in a lock
 /// area. The change must be conditional on this very znode, since a later znode at the same path is
-/// not checked.
+/// not checked. Returns whether the znode belongs to such a lock that has ended.
 pub(super) async fn check_change(
     fs: &Filesystem,
     parent: u64,
     path: &str,
     znode: &Znode,
-) -> Result<()> {
-    let Some(lock) = lock_of(fs, parent, path, znode) else { return Ok(()) };
-    if Box::pin(owning_mount(fs, path, &znode.stat)).await? != OwningMount::OtherMount {
-        return Ok(());
+) -> Result<bool> {
+    let Some(lock) = lock_of(fs, parent, path, znode) else { return Ok(false) };
+    let owner = Box::pin(owning_mount(fs, path, &znode.stat)).await?;
+    if owner != OwningMount::OtherMount {
+        return Ok(owner == OwningMount::None);
     }
     let remedy = "it ends with its host; to break it, use 'znode rm -r'";
     Err(refusal(fs, Topic::ForeignLock, lock, remedy).await)
@@ -118,7 +119,7 @@ pub(super) async fn check_change(
 /// Like [`check_change`], for the znode of an inode.
 pub(super) async fn check_inode(fs: &Filesystem, number: u64) -> Result<()> {
     let Some(inode) = possible_lock(fs, number) else { return Ok(()) };
-    check_change(fs, inode.parent, &inode.path, &inode.znode).await
+    check_change(fs, inode.parent, &inode.path, &inode.znode).await.map(drop)
 }
 
 /// Returns an inode only if its znode may end with a session. This cheap test spares writes to

@@ -2,6 +2,7 @@
 //! program holds it. Servers cannot store it, so the cache keeps its content.
 
 use std::ffi::OsStr;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use fuser::Errno;
@@ -22,7 +23,7 @@ use crate::files::policy::Trigger;
 use crate::locks::registry::Lock;
 use crate::naming::suffix::Suffix;
 use crate::naming::{self, FileName};
-use crate::tree::{Shape, Target, Tree};
+use crate::tree::{Shape, Target, Tree, Znode};
 
 /// Deletes a file's znode, or sets the data of a directory to null for `@data`.
 pub(crate) async fn unlink(
@@ -122,8 +123,11 @@ pub(crate) async fn rmdir(
 /// Deletes a directory, along with the hidden child of a lock directory. Fails with no effect if
 /// the stat only looks like that of a lock directory, and there are other children.
 async fn delete_directory(fs: &Filesystem, removal: &Removal, stat: Stat) -> Result<()> {
+    // The stat may count a hidden child that is gone. ZooKeeper cannot check the czxid, so a request
+    // to delete that child could only hit the next holder's.
+    let has_child = stat.num_children > 0 && !removal.has_lock_ended.load(Ordering::Relaxed);
     let delete = |tree: Tree, targets: [Target; 2]| async move {
-        match may_be_lock_directory(&stat) && stat.num_children > 0 {
+        match may_be_lock_directory(&stat) && has_child {
             true => tree.remove_lock_directory(&targets, &[naming::HOLDER.into()]).await,
             false => tree.remove(&targets, Some(stat.version)).await,
         }
@@ -179,6 +183,8 @@ pub(super) struct Removal {
     held: Option<Inode>,
     suffix: Option<Suffix>,
     caller: Caller,
+    /// Whether the znode that was last checked is a lock in a lock area whose holder is gone.
+    has_lock_ended: AtomicBool,
 }
 
 impl Removal {
@@ -216,7 +222,9 @@ impl Removal {
         // The cached stat may be that of an earlier znode at the same path.
         let known = held.as_ref().map(|held| held.znode.stat).unwrap_or_default();
         let (parent, directory) = (directory.number, directory.target());
-        let mut removal = Removal { name, path, directory, parent, held, suffix, caller };
+        let has_lock_ended = AtomicBool::new(false);
+        let mut removal =
+            Removal { name, path, directory, parent, held, suffix, caller, has_lock_ended };
         let has_earlier = fs.locks.registry().has_earlier(&removal.path, &known);
         if has_earlier || !removal.is_own(fs, &known).await {
             let found = fs.tree.stat(&removal.path, false).await?;
@@ -224,7 +232,7 @@ impl Removal {
             removal.held.take_if(|held| !held.is(&found));
         }
         if let Some(held) = &removal.held {
-            area::check_change(fs, parent, &removal.path, &held.znode).await?;
+            removal.check_area(fs, &held.znode).await?;
         }
         Ok(removal)
     }
@@ -240,8 +248,14 @@ impl Removal {
             }
         };
         self.check_again(fs, &znode.stat).await?;
-        area::check_change(fs, self.parent, &self.path, &znode).await?;
+        self.check_area(fs, &znode).await?;
         Ok((znode.stat, shape.unwrap_or_else(|| znode.shape(None))))
+    }
+
+    async fn check_area(&self, fs: &Filesystem, znode: &Znode) -> Result<()> {
+        let has_ended = area::check_change(fs, self.parent, &self.path, znode).await?;
+        self.has_lock_ended.store(has_ended, Ordering::Relaxed);
+        Ok(())
     }
 
     async fn is_own(&self, fs: &Filesystem, found: &Stat) -> bool {
