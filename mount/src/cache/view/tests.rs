@@ -106,12 +106,10 @@ fn a_file_deleted_right_after_a_commit_keeps_the_committed_content() {
 
 #[test]
 fn a_queued_deletion_is_followed_by_the_next_creation_even_in_a_forgotten_directory() {
-    let (mut view, directory, file) = view();
-    report(&mut view, EventType::NodeDeleted, "/d/g", 3);
-    view.forget(file, 1, true);
-    view.forget(directory, 1, true);
-    assert!(view.sweeper().held_directories().contains("/d"));
-    report(&mut view, EventType::NodeCreated, "/d/g", 4);
-    report(&mut view, EventType::NodeCreated, "/d/other", 5);
-    assert_eq!(Vec::from_iter(view.changes().names_in("/d")), ["g", "g"]);
+    let (mut view, ..) = view();
+    view.announcer.changes.queue_event("/e/g", ZnodeChangeKind::Deleted, Some(Zxid(4)), Zxid(3));
+    assert!(view.sweeper().held_directories().contains("/e"));
+    report(&mut view, EventType::NodeCreated, "/e/g", 5);
+    report(&mut view, EventType::NodeCreated, "/e/other", 6);
+    assert_eq!(Vec::from_iter(view.changes().names_in("/e")), ["g", "g"]);
 }
