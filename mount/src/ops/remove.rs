@@ -2,7 +2,6 @@
 //! program holds it. Servers cannot store it, so the cache keeps its content.
 
 use std::ffi::OsStr;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use fuser::Errno;
@@ -23,7 +22,7 @@ use crate::files::policy::Trigger;
 use crate::locks::registry::Lock;
 use crate::naming::suffix::Suffix;
 use crate::naming::{self, FileName};
-use crate::tree::{Shape, Target, Tree, Znode};
+use crate::tree::{Shape, Target, Tree};
 
 /// Deletes a file's znode, or sets the data of a directory to null for `@data`.
 pub(crate) async fn unlink(
@@ -43,8 +42,8 @@ pub(crate) async fn unlink(
         fs.cache.lock().record(Outcome::Shown(parent, &content));
         return Ok(());
     }
-    let (stat, shape) = match &removal.held {
-        Some(held) => (held.znode.stat, held.shape),
+    let Found { stat, shape, .. } = match removal.cached() {
+        Some(cached) => cached,
         None => removal.find(fs).await?,
     };
     require(!shape.is_directory(), Errno::EISDIR)?;
@@ -92,8 +91,8 @@ pub(crate) async fn rmdir(
     let path = &removal.path;
     removal.commit_writes(fs, true).await?;
     // Try the last known state first. The server checks for children.
-    let known = removal.held.as_ref().filter(|held| held.shape.is_directory());
-    let mut deleted = match known.map(|held| held.znode.stat).filter(|it| it.data_length == 0) {
+    let known = removal.cached().filter(|it| it.shape.is_directory() && it.stat.data_length == 0);
+    let mut deleted = match known {
         Some(known) => delete_directory(fs, &removal, known).await.map(Some),
         None => Ok(None),
     };
@@ -104,7 +103,7 @@ pub(crate) async fn rmdir(
         deleted = Ok(None);
     }
     while deleted?.is_none() {
-        let (stat, shape) = removal.find(fs).await?;
+        let found @ Found { stat, shape, .. } = removal.find(fs).await?;
         require(shape.is_directory(), Errno::ENOTDIR)?;
         // A directory's data is one of its entries.
         require(stat.data_length == 0, Errno::ENOTEMPTY)?;
@@ -114,7 +113,7 @@ pub(crate) async fn rmdir(
             deleted = Ok(None);
             continue;
         }
-        deleted = delete_directory(fs, &removal, stat).await.unless(ErrorCode::BadVersion);
+        deleted = delete_directory(fs, &removal, found).await.unless(ErrorCode::BadVersion);
     }
     remove_name(fs, dentry);
     Ok(())
@@ -122,10 +121,11 @@ pub(crate) async fn rmdir(
 
 /// Deletes a directory, along with the hidden child of a lock directory. Fails with no effect if
 /// the stat only looks like that of a lock directory, and there are other children.
-async fn delete_directory(fs: &Filesystem, removal: &Removal, stat: Stat) -> Result<()> {
+async fn delete_directory(fs: &Filesystem, removal: &Removal, found: Found) -> Result<()> {
+    let Found { stat, is_ended_lock, .. } = found;
     // The stat may count a hidden child that is gone. ZooKeeper cannot check the czxid, so a request
     // to delete that child could only hit the next holder's.
-    let has_child = stat.num_children > 0 && !removal.has_lock_ended.load(Ordering::Relaxed);
+    let has_child = stat.num_children > 0 && !is_ended_lock;
     let delete = |tree: Tree, targets: [Target; 2]| async move {
         match may_be_lock_directory(&stat) && has_child {
             true => tree.remove_lock_directory(&targets, &[naming::HOLDER.into()]).await,
@@ -172,6 +172,15 @@ pub(super) fn save_content<'a>(
     }
 }
 
+/// A znode that has passed the checks of a [`Removal`].
+#[derive(Clone, Copy)]
+struct Found {
+    stat: Stat,
+    shape: Shape,
+    /// Whether it is a lock in a lock area whose holder is gone.
+    is_ended_lock: bool,
+}
+
 /// A name that a caller may remove, move or replace.
 pub(super) struct Removal {
     /// The file name, without the suffix that the caller may have used.
@@ -181,10 +190,10 @@ pub(super) struct Removal {
     parent: u64,
     /// The inode that the kernel has looked up, unless that is known to be outdated.
     held: Option<Inode>,
+    /// [`Found::is_ended_lock`] for the znode of `held`.
+    is_ended_lock: bool,
     suffix: Option<Suffix>,
     caller: Caller,
-    /// Whether the znode that was last checked is a lock in a lock area whose holder is gone.
-    has_lock_ended: AtomicBool,
 }
 
 impl Removal {
@@ -222,9 +231,8 @@ impl Removal {
         // The cached stat may be that of an earlier znode at the same path.
         let known = held.as_ref().map(|held| held.znode.stat).unwrap_or_default();
         let (parent, directory) = (directory.number, directory.target());
-        let has_lock_ended = AtomicBool::new(false);
         let mut removal =
-            Removal { name, path, directory, parent, held, suffix, caller, has_lock_ended };
+            Removal { name, path, directory, parent, held, is_ended_lock: false, suffix, caller };
         let has_earlier = fs.locks.registry().has_earlier(&removal.path, &known);
         if has_earlier || !removal.is_own(fs, &known).await {
             let found = fs.tree.stat(&removal.path, false).await?;
@@ -232,13 +240,20 @@ impl Removal {
             removal.held.take_if(|held| !held.is(&found));
         }
         if let Some(held) = &removal.held {
-            removal.check_area(fs, &held.znode).await?;
+            removal.is_ended_lock =
+                area::check_change(fs, parent, &removal.path, &held.znode).await?;
         }
         Ok(removal)
     }
 
-    /// Returns the znode that has the name now, and its type.
-    async fn find(&self, fs: &Filesystem) -> Result<(Stat, Shape)> {
+    /// Returns the znode that the kernel has looked up, as it was then.
+    fn cached(&self) -> Option<Found> {
+        let Inode { znode, shape, .. } = self.held.as_ref()?;
+        Some(Found { stat: znode.stat, shape: *shape, is_ended_lock: self.is_ended_lock })
+    }
+
+    /// Returns the znode that has the name now.
+    async fn find(&self, fs: &Filesystem) -> Result<Found> {
         let (znode, shape) = match &self.held {
             Some(held) => refresh(fs, held).await.map(|now| (now.znode, Some(now.shape)))?,
             None => {
@@ -248,14 +263,9 @@ impl Removal {
             }
         };
         self.check_again(fs, &znode.stat).await?;
-        self.check_area(fs, &znode).await?;
-        Ok((znode.stat, shape.unwrap_or_else(|| znode.shape(None))))
-    }
-
-    async fn check_area(&self, fs: &Filesystem, znode: &Znode) -> Result<()> {
-        let has_ended = area::check_change(fs, self.parent, &self.path, znode).await?;
-        self.has_lock_ended.store(has_ended, Ordering::Relaxed);
-        Ok(())
+        let is_ended_lock = area::check_change(fs, self.parent, &self.path, &znode).await?;
+        let shape = shape.unwrap_or_else(|| znode.shape(None));
+        Ok(Found { stat: znode.stat, shape, is_ended_lock })
     }
 
     async fn is_own(&self, fs: &Filesystem, found: &Stat) -> bool {
@@ -321,7 +331,7 @@ impl Removal {
         let removed = fs.locks.remove(self.caller.thread, &self.path, names_holder, deletion).await;
         let Some(ended) = removed.unless(ErrorCode::NoNode)? else {
             // The name may have another znode by now, unless its directory is gone.
-            let (found, _) = self.find(fs).await?;
+            let found = self.find(fs).await?.stat;
             return Err(match self.directory.is_current(&fs.tree).await? {
                 false => self.directory.missing(),
                 // The znode still exists: its stat looked like a lock directory's, but the hidden
