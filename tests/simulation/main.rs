@@ -174,16 +174,6 @@ fn mounts_hold_their_invariants_for_a_fixed_set_of_seeds() {
 }
 
 #[test]
-fn the_removal_of_a_lock_does_not_cancel_a_bystanders_commit() {
-    assert!(total_of_mounts([73554, 74007]).fences > 0);
-}
-
-#[test]
-fn the_removal_of_an_ended_lock_spares_the_next_holder_on_zookeeper() {
-    assert!(total_of_mounts([71246]).locks > 0);
-}
-
-#[test]
 fn mounts_act_like_a_local_disk_for_a_few_seeds() {
     for level in [Level::Oracle, Level::Fresh] {
         assert!(total_at(level, 0..FEW_MOUNT_SEEDS).changes > 0);

@@ -38,8 +38,9 @@ struct Server {
     session: SessionId,
     session_state: SessionState,
     identities: Vec<Identity>,
-    /// The queue of injected faults. Each fires at the next request with its opcode.
-    injections: VecDeque<(OpCode, Injection)>,
+    /// The queue of injected faults. Each fires at the next request with its opcode, or without
+    /// one at the next write.
+    injections: VecDeque<(Option<OpCode>, Injection)>,
     /// All requests as opcode and path.
     log: Vec<String>,
     request_length_max: usize,
@@ -128,22 +129,27 @@ impl TestTree {
 
     /// Runs a function before the mount's next request of this type.
     pub(crate) fn before(&self, op_code: OpCode, act: impl FnOnce(&TestTree) + Send + 'static) {
-        self.0.lock().injections.push_back((op_code, Injection::Act(Box::new(act))));
+        self.0.lock().injections.push_back((Some(op_code), Injection::Act(Box::new(act))));
+    }
+
+    /// Runs a function before the mount's next write of any type.
+    pub(crate) fn before_write(&self, act: impl FnOnce(&TestTree) + Send + 'static) {
+        self.0.lock().injections.push_back((None, Injection::Act(Box::new(act))));
     }
 
     /// Loses the reply to the mount's next request of this type.
     pub(crate) fn lose_reply(&self, op_code: OpCode) {
-        self.0.lock().injections.push_back((op_code, Injection::LoseReply));
+        self.0.lock().injections.push_back((Some(op_code), Injection::LoseReply));
     }
 
     /// Loses the mount's next request of this type.
     pub(crate) fn lose_request(&self, op_code: OpCode) {
-        self.0.lock().injections.push_back((op_code, Injection::LoseRequest));
+        self.0.lock().injections.push_back((Some(op_code), Injection::LoseRequest));
     }
 
     /// Delays the reply to the mount's next request of this type.
     pub(crate) fn delay_reply(&self, op_code: OpCode) {
-        self.0.lock().injections.push_back((op_code, Injection::DelayReply));
+        self.0.lock().injections.push_back((Some(op_code), Injection::DelayReply));
     }
 
     /// Rejects the mount's next request of this type.
@@ -159,7 +165,7 @@ impl TestTree {
 
     /// Fails the mount's next request of this type.
     pub(crate) fn fail(&self, op_code: OpCode, error: Error) {
-        self.0.lock().injections.push_back((op_code, Injection::Fail(error)));
+        self.0.lock().injections.push_back((Some(op_code), Injection::Fail(error)));
     }
 
     /// Returns the requests since the last call.
@@ -168,7 +174,7 @@ impl TestTree {
     }
 
     /// Executes a request of the other client.
-    fn theirs(&self, request: &Request<'_>) -> Response {
+    pub(crate) fn theirs(&self, request: &Request<'_>) -> Response {
         self.0.lock().serve(THEIRS, &[], request).expect("the other client's request").response
     }
 
@@ -346,8 +352,8 @@ impl Service for TestTree {
             let mut state = self.0.lock();
             let path = conditional.or(change.path()).unwrap_or_default();
             state.log.push(format!("{} {path}", op_code.name()));
-            let due = state.injections.front().is_some_and(|(next, _)| *next == op_code);
-            if due { state.injections.pop_front().map(|(_, injection)| injection) } else { None }
+            let is_due = |next: Option<OpCode>| next.map_or(is_write(op_code), |it| it == op_code);
+            state.injections.pop_front_if(|(next, _)| is_due(*next)).map(|(_, injection)| injection)
         };
         let is_late = matches!(injection, Some(Injection::DelayReply));
         let lost = match injection {

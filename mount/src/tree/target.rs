@@ -97,7 +97,7 @@ impl Tree {
         self.shared.refusal.0.lock().is_none_or(|at| self.now() >= at + REFUSAL_PAUSE)
     }
 
-    pub(super) fn pause_conditions(&self) {
+    pub(crate) fn pause_conditions(&self) {
         *self.shared.refusal.0.lock() = Some(self.now());
     }
 

@@ -1,8 +1,12 @@
-//! File locks whose requests fail or whose session ends.
+//! Locks whose requests fail, whose session ends, or whose removal races with other calls.
 
 use znodefs::recipe::LockMode;
+use znodefs::wire::Request;
+use znodefs::wire::request::CreateRequest;
 
 use super::*;
+use crate::ops::lock_znode::end_with;
+use crate::tree::in_memory::THEIRS;
 
 pub(super) async fn open(mount: &Mount) -> (LockKey, u64) {
     let (entry, opened) = mount.create("/f", libc::O_RDWR).await.unwrap();
@@ -118,5 +122,67 @@ async fn data_that_has_timed_out_does_not_arrive_after_the_end_of_its_lock() {
         mount.call(key.inode, end).await.unwrap();
         assert_eq!(mount.close(state).await, Err(Errno::ESTALE));
         assert_eq!(mount.tree.data("/state").as_deref(), Some("old"));
+    }
+}
+
+/// The process of a lock exits with a buffered append. The lock is removed while that append is
+/// being committed, and another process then appends through the same open file.
+#[tokio::test]
+async fn the_removal_of_a_lock_does_not_cancel_a_commit() {
+    let (mount, holder) = holding().await;
+    let fs = &mount.filesystem;
+    make_hard(fs);
+    mount.tree.create("/log", Some(""));
+    let log = mount.open("/log", libc::O_WRONLY | libc::O_APPEND).await.unwrap();
+    fs.write_as(holder, log, 0, b"holder,", true).await.unwrap();
+    let lock = fs.locks.registry().at("/d/lock").next().unwrap().id();
+    mount.tree.delay_reply(OpCode::SetData);
+    end_with(fs, lock, Box::pin(std::future::ready(())));
+    while mount.tree.data("/log").as_deref() == Some("") {
+        tokio::task::yield_now().await;
+    }
+    fs.locks.registry().end(lock).unwrap();
+    tokio::task::yield_now().await;
+    mount.write(log, 0, "bystander").await.unwrap();
+    mount.close(log).await.unwrap();
+    assert_eq!(mount.tree.data("/log").as_deref(), Some("holder,bystander"));
+}
+
+const HOLDER: &str = "/run/l/.znodefs-holder";
+
+/// Another host takes the lock directory `/run/l`.
+fn take_in_area(tree: &TestTree) {
+    let create = |path, mode| Request::Create(CreateRequest::new(path, None, Acl::open(), mode, 0));
+    tree.theirs(&Request::Multi(vec![
+        create("/run/l", CreateMode::Container),
+        Request::SetData { path: "/run/l", data: None, version: 0 },
+        create(HOLDER, CreateMode::Ephemeral),
+    ]));
+}
+
+/// The holder of a lock has died, and the next takes it just before a stranger's `rmdir` or `mv`
+/// reaches a server that cannot check which znode is meant, such as Apache ZooKeeper.
+#[tokio::test]
+async fn the_removal_of_an_ended_lock_spares_the_next_holder() {
+    for is_rename in [false, true] {
+        let mount = Mount::new();
+        let area = znodefs::metadata::as_lock_area(&Acl::open(), &Default::default());
+        mount.tree.create_with("/run", None, CreateMode::Persistent, area);
+        take_in_area(&mount.tree);
+        let name = mount.place("/run/l").await;
+        mount.inode("/run/l").await;
+        mount.tree.delete(HOLDER);
+        mount.filesystem.tree.pause_conditions();
+        mount.tree.before_write(|tree| {
+            tree.delete("/run/l");
+            take_in_area(tree);
+        });
+        let aside = (name.0, OsStr::new("stale"));
+        let removed = match is_rename {
+            true => mount.filesystem.rename(ROOT_USER, name, aside, RenameKind::Replace).await,
+            false => mount.filesystem.rmdir(ROOT_USER, name.0, name.1).await,
+        };
+        let owner = mount.tree.stat(HOLDER).map(|it| it.ephemeral_owner);
+        assert_eq!((removed.is_ok(), owner), (false, Some(THEIRS)), "renames: {is_rename}");
     }
 }
