@@ -12,6 +12,7 @@ use znodefs::client::Operations;
 use znodefs::wire::filter::FOLLOWED_MAX;
 
 use crate::cache::Inode;
+use crate::inotify::replayer::DentryUse;
 use crate::ops::{Filesystem, lookup};
 use crate::options::limit::Limit;
 
@@ -139,14 +140,14 @@ async fn renew_filter(fs: &Filesystem, last: &Renewal) -> Option<Directories> {
 }
 
 /// Makes the kernel forget every inode that no program uses, if it can.
-pub(super) async fn prune(fs: &Filesystem) {
+pub(crate) async fn prune(fs: &Filesystem) {
     let Some(kernel) = fs.cache.kernel() else { return };
     let gone = fs.cache.lock().sweeper().begin_pruning();
     let mut first = 0;
     loop {
-        let Some((directory, names)) = fs.cache.lock().sweeper().take_absent(first) else {
-            break;
-        };
+        let Some(directory) = fs.cache.lock().sweeper().next_with_absent(first) else { break };
+        let _turn = fs.replayer.take_turn(directory, DentryUse::Drop).await;
+        let names = fs.cache.lock().sweeper().take_absent(directory);
         kernel.drop_absent_names(directory, names).await;
         first = directory;
     }

@@ -27,6 +27,7 @@ use crate::failure::{Result, Unless};
 use crate::kernel::{Kernel, ReplayAction, ReplayCommand, ReplayError};
 use crate::naming;
 use crate::options::limit::Limit;
+use crate::tree::barriers::{Barrier, Barriers};
 use crate::tree::{Shape, Tree, Znode};
 
 /// The maximum number of concurrent requests for one directory.
@@ -51,6 +52,15 @@ struct Reading {
     as_of: Zxid,
 }
 
+/// The two uses of a directory's dentries that must not overlap. A sweep drops a negative dentry by
+/// its name, which the helper may have just opened. The kernel then takes that file for unlinked,
+/// and sends no `IN_MODIFY` or `IN_CLOSE_WRITE` to watches with `IN_EXCL_UNLINK`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DentryUse {
+    Replay,
+    Drop,
+}
+
 pub(crate) struct Replayer {
     /// For requests that follow no directory: replaying a `mkdir` must not subscribe to the new
     /// directory.
@@ -64,6 +74,8 @@ pub(crate) struct Replayer {
     comparing: tokio::sync::Mutex<()>,
     /// Read-locked while a change is being replayed, and write-locked to pause the replays.
     replaying: Arc<RwLock<()>>,
+    /// The current and waiting uses of dentries, each with the inode number of its directory.
+    turns: Barriers<(u64, DentryUse)>,
 }
 
 impl Replayer {
@@ -76,12 +88,19 @@ impl Replayer {
             intents: Mutex::default(),
             comparing: Default::default(),
             replaying: Arc::default(),
+            turns: Barriers::default(),
         }
     }
 
     /// Waits until no change is partly replayed, and begins none until the guard is dropped.
     pub(crate) async fn pause(&self) -> OwnedRwLockWriteGuard<()> {
         self.replaying.clone().write_owned().await
+    }
+
+    /// Waits for the other kind of use in a directory, and delays it until the result is dropped.
+    pub(crate) async fn take_turn(&self, directory: u64, purpose: DentryUse) -> Barrier {
+        let conflict = |one: &(u64, _), other: &(u64, _)| one.0 == other.0 && one.1 != other.1;
+        self.turns.take_turn(vec![(directory, purpose)], conflict).await
     }
 
     /// Locks the intents of the helper's pending commands. Lock order: the view first.
@@ -296,6 +315,7 @@ impl Replayer {
     }
 
     async fn execute(&self, kernel: &dyn Kernel, step: &ReplayStep) -> Result<(), ReplayError> {
+        let _turn = self.take_turn(step.parent, DentryUse::Replay).await;
         self.intents().begin(step);
         let result = kernel.replay(step.command.clone()).await;
         self.intents().end(step);

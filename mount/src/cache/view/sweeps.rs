@@ -23,6 +23,10 @@ use crate::options::Budget;
 /// name, and dropping a directory's dentry detaches the working directories in it.
 const ABSENCE_MIN: Duration = Duration::from_secs(1);
 
+fn is_old(absent_since: Duration, now: Duration) -> bool {
+    absent_since + ABSENCE_MIN <= now
+}
+
 #[derive(Default)]
 pub(super) struct Sweeps {
     budget: Budget,
@@ -122,21 +126,25 @@ impl Sweeper<'_> {
         self.sweeps.absent.remove(&(directory, name.into()));
     }
 
-    /// Returns the next negative dentries to drop, all in one directory whose inode number is at
-    /// least `first`.
-    pub(crate) fn take_absent(&mut self, first: u64) -> Option<(u64, Vec<String>)> {
+    /// Returns the next directory with negative dentries to drop, from the inode number `first` on.
+    pub(crate) fn next_with_absent(&self, first: u64) -> Option<u64> {
+        let mut absent = self.sweeps.absent.range((first, String::new())..);
+        let ((directory, _), _) = absent.find(|(_, since)| is_old(**since, self.replies.now))?;
+        Some(*directory)
+    }
+
+    /// Returns the next negative dentries to drop in a directory.
+    pub(crate) fn take_absent(&mut self, directory: u64) -> Vec<String> {
         let Self { sweeps, inodes, replies, .. } = self;
-        let is_old = |_: &(u64, String), since: &mut Duration| *since + ABSENCE_MIN <= replies.now;
-        let ((directory, name), _) =
-            sweeps.absent.extract_if((first, String::new()).., is_old).next()?;
-        let others = (directory, String::new())..(directory.saturating_add(1), String::new());
-        let others = sweeps.absent.extract_if(others, is_old).take(sweeps.budget.slice());
-        let mut names: Vec<_> = others.map(|((_, name), _)| name).chain([name]).collect();
+        let all = (directory, String::new())..(directory.saturating_add(1), String::new());
+        let old = sweeps.absent.extract_if(all, |_, since| is_old(*since, replies.now));
+        let mut names: Vec<_> =
+            old.take(sweeps.budget.slice()).map(|((_, name), _)| name).collect();
         names.retain(|name| {
             inodes.get(directory).is_some() && inodes.find(directory, name).is_none()
         });
         self.check();
-        Some((directory, names))
+        names
     }
 
     /// Requests the regular sweep.

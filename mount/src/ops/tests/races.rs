@@ -1,5 +1,7 @@
 //! Another client acts between two requests of one operation.
 
+mod sweeps;
+
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::*;
