@@ -3,7 +3,8 @@
 
 use znodefs::CreateMode;
 use znodefs::wire::Request;
-use znodefs_tests::{Ensemble, Replicas, WireClient, ZooKeeperEnsemble};
+use znodefs_tests::ensemble::SERVICE_LIMIT;
+use znodefs_tests::{Ensemble, Replicas, WireClient, ZooKeeperEnsemble, wait_for};
 
 /// Values of `mntr` that monitoring tools show for every member.
 const MONITORED: [&str; 32] = [
@@ -91,6 +92,13 @@ fn busy_client(address: &str) -> WireClient {
     client
 }
 
+/// Returns ZooKeeper's answer to `dump`. Its leader lists the sets of sessions without a lock, and
+/// omits a session that a follower's ping moves to a later set meanwhile.
+fn whole_dump(ensemble: &ZooKeeperEnsemble, id: u8) -> Option<String> {
+    let is_whole = |dump: &String| !dump.contains("Session Sets") || dump.contains("\n\t0x");
+    wait_for(SERVICE_LIMIT, || ensemble.word(id, "dump").filter(is_whole))
+}
+
 #[test]
 fn four_letter_words_have_the_lines_of_zookeeper() {
     let (ours, theirs) = (Ensemble::start(3, 0), ZooKeeperEnsemble::start());
@@ -114,7 +122,7 @@ fn four_letter_words_have_the_lines_of_zookeeper() {
             assert_eq!(lines(&ours), lines(&theirs), "{word}:\n{ours}\n{theirs}");
         }
         let [dumped, expected] =
-            [ours.word(our_id, "dump"), theirs.word(their_id, "dump")].map(|dump| {
+            [ours.word(our_id, "dump"), whole_dump(&theirs, their_id)].map(|dump| {
                 let dump = dump.expect("an answer");
                 let mut lines =
                     lines(dump.split_once("Connections dump:").expect("all sections").0);
