@@ -13,6 +13,7 @@ mod walk;
 mod workloads;
 
 use std::fmt::Write;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -24,13 +25,15 @@ use workloads::{Sizes, Tree, WORKLOADS, WRITES, Workload};
 const USAGE: &str = "usage: scripts/bench mount [OPTION...] [ZNODE-MOUNT...]
   --full        50,000 files, 100,000 to search and 3,000 levels of directories, where costs that
                 grow show
+  --rounds=N    of each comparison: by default 7, and 3 for --full and for round trips
+  --calls       only the table of system calls and commands
   --reads       only grep -r and listings
   --writes      only rewrites of a file, in place and by rename
   --take-over   only the pause of a take-over
   --walk        only a walk over a large tree, and what it leaves behind. With
                 --znodes=100000,1000000 --cache-time=24 (seconds; a mount's default is 240)
   --round-trips only the round trips of commands, and their times with distant servers. With
-                --servers=plain,production (or zookeeper) --delays=1,20 (ms) --rounds=3 --rows=TEXT
+                --servers=plain,production (or zookeeper) --delays=1,20 (ms) --rows=TEXT
   --idle        only the threads and wake-ups of idle mounts
   ZNODE-MOUNT   other builds of znode-mount to compare";
 
@@ -90,8 +93,14 @@ pub fn run() -> Result<()> {
         arguments.iter().map(String::as_str).partition(|argument| argument.starts_with('-'));
     let mut trips = round_trips::Options::default();
     let mut walk = walk::Options::default();
-    let modes = ["--full", "--reads", "--writes", "--take-over", "--round-trips", "--walk"];
-    if flags.iter().any(|it| !modes.contains(it) && trips.set(it).or(walk.set(it)).is_none()) {
+    let modes =
+        ["--full", "--calls", "--reads", "--writes", "--take-over", "--round-trips", "--walk"];
+    let mut rounds = None;
+    let mut set = |flag: &str| match flag.strip_prefix("--rounds=") {
+        Some(count) => count.parse().ok().map(|count| rounds = Some(NonZeroUsize::get(count))),
+        None => trips.set(flag).or(walk.set(flag)),
+    };
+    if flags.iter().any(|it| !modes.contains(it) && set(it).is_none()) {
         eprintln!("{USAGE}");
         std::process::exit(2);
     }
@@ -99,14 +108,15 @@ pub fn run() -> Result<()> {
         return walk::measure(&walk);
     }
     let sizes = if flags.contains(&"--full") {
-        Sizes { rounds: 3, files: 50_000, searched: 100_000, levels: 3000 }
+        Sizes { rounds: rounds.unwrap_or(3), files: 50_000, searched: 100_000, levels: 3000 }
     } else {
-        Sizes { rounds: 7, files: 2000, searched: 2000, levels: 300 }
+        Sizes { rounds: rounds.unwrap_or(7), files: 2000, searched: 2000, levels: 300 }
     };
+    trips.rounds = rounds.unwrap_or(trips.rounds);
     let others = others.into_iter().map(PathBuf::from);
     let programs: Vec<_> = std::iter::once(binary("znode-mount")).chain(others).collect();
     if flags.contains(&"--take-over") {
-        return take_over::measure(&programs);
+        return take_over::measure(&programs, sizes.rounds);
     }
     if flags.contains(&"--round-trips") {
         return round_trips::measure(&programs, &trips);
@@ -139,10 +149,10 @@ pub fn run() -> Result<()> {
     chart::draw(&directory.join("mount.svg"), &subjects)?;
     println!("\nall samples: {0}/mount.csv, chart: {0}/mount.svg", directory.display());
     drop(subjects);
-    if only_reads || only_writes {
+    if only_reads || only_writes || flags.contains(&"--calls") {
         return Ok(());
     }
-    take_over::measure(&programs)?;
+    take_over::measure(&programs, sizes.rounds)?;
     walk::measure(&walk)?;
     round_trips::measure(&programs, &trips)
 }

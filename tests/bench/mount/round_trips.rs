@@ -26,7 +26,7 @@ const LOOK_REQUESTS_MAX: f64 = 2.0;
 pub struct Options {
     servers: String,
     delays_ms: Vec<u64>,
-    rounds: usize,
+    pub rounds: usize,
     /// Only the groups whose first name contains one of these texts, which `|` separates.
     rows: String,
 }
@@ -50,7 +50,6 @@ impl Options {
             ("--delays", all) => {
                 self.delays_ms = all.split(',').map(|it| it.parse().ok()).collect::<Option<_>>()?
             }
-            ("--rounds", count) => self.rounds = count.parse().ok().filter(|count| *count > 0)?,
             ("--rows", texts) => self.rows = texts.into(),
             _ => return None,
         }

@@ -10,14 +10,12 @@ use znodefs_tests::{Mount, Server, WireClient, Znoded};
 
 use crate::mount::{now, workloads};
 
-const ROUNDS: usize = 7;
-
 /// How long a successor gets for the work that follows its start.
 const AFTERMATH: Duration = Duration::from_secs(1);
 
-pub fn measure(programs: &[PathBuf]) -> Result<()> {
+pub fn measure(programs: &[PathBuf], rounds: usize) -> Result<()> {
     println!(
-        "\nThe longest call during a take-over in ms: median and maximum of {ROUNDS} rounds.\n"
+        "\nThe longest call during a take-over in ms: median and maximum of {rounds} rounds.\n"
     );
     for files in [1000, 100_000] {
         let server = Znoded::start();
@@ -25,7 +23,7 @@ pub fn measure(programs: &[PathBuf]) -> Result<()> {
         workloads::create_searched(&mut WireClient::connect(&source), "/held", files);
         let start = |program| (Mount::by_program(program, &[&source]), Vec::new());
         let mut mounts: Vec<_> = programs.iter().map(PathBuf::as_path).map(start).collect();
-        for _ in 0..ROUNDS {
+        for _ in 0..rounds {
             for (program, (mount, pauses)) in programs.iter().zip(&mut mounts) {
                 let file = mount.join("file");
                 std::fs::write(&file, "value")?;
@@ -40,7 +38,7 @@ pub fn measure(programs: &[PathBuf]) -> Result<()> {
         for (program, (_, pauses)) in programs.iter().zip(&mut mounts) {
             pauses.sort_unstable();
             let [median, longest] =
-                [ROUNDS / 2, ROUNDS - 1].map(|at| pauses[at].as_secs_f64() * 1e3);
+                [rounds / 2, rounds - 1].map(|at| pauses[at].as_secs_f64() * 1e3);
             let row = format!("{files} inodes");
             println!("{row:<32}{median:>9.1}{longest:>9.1}  {}", program.display());
         }
