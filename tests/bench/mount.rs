@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use znodefs_tests::{Mount, Server, WireClient, Znoded, binary};
+use znodefs_tests::{Mount, Server, Spread, WireClient, Znoded, binary};
 
 use workloads::{Sizes, Tree, WORKLOADS, WRITES, Workload};
 
@@ -131,9 +131,13 @@ pub fn run() -> Result<()> {
     };
     let mut subjects = subjects(&server.address(), programs.iter().cloned())?;
     let source = workloads::source_files()?;
+    let mut random = fastrand::Rng::with_seed(0);
     for round in 1..=sizes.rounds {
         for (index, work) in WORKLOADS.iter().enumerate().filter(|(_, work)| is_wanted(work)) {
-            for subject in &mut subjects {
+            // A subject inherits the aftermath of the one before it.
+            let mut order: Vec<_> = subjects.iter_mut().collect();
+            random.shuffle(&mut order);
+            for subject in order {
                 if let Some(sample) = subject.measure(work, &sizes, source.path())? {
                     subject.samples[index].push(sample);
                 }
@@ -141,7 +145,7 @@ pub fn run() -> Result<()> {
         }
         eprintln!("round {round} of {}", sizes.rounds);
     }
-    print!("{}", table(&subjects, &sizes));
+    print!("{}{}", table(&subjects, &sizes), ratios(&subjects));
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/bench");
     std::fs::create_dir_all(&directory)?;
     let directory = directory.canonicalize()?;
@@ -166,16 +170,14 @@ fn subjects(address: &str, programs: impl Iterator<Item = PathBuf>) -> Result<Ve
         Subject::new("tmpfs", Place::Tmpfs(tmpfs.context("a directory in /dev/shm")?)),
         Subject::new("fuser", Place::MemoryFs(Mount::by_program(&this, &[]).into())),
     ];
-    let mut names = Vec::new();
-    for program in programs {
-        let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    for (index, program) in programs.enumerate() {
+        let name = if index == 0 { "znode-mount".into() } else { program.display().to_string() };
         // Each has its own tree, so that it gets no events of the others.
-        let chroot = format!("/mount{}", names.len());
+        let chroot = format!("/mount{index}");
         client.create(&chroot, None);
         let own = Mount::by_program(&program, &[&format!("{address}{chroot}")]);
         let mounts = Mounts { own, searching: None, program, address: address.into() };
         subjects.push(Subject::new(&name, Place::Znodes(Box::new(mounts))));
-        names.push(name);
     }
     subjects.insert(2, Subject::new("client", Place::Client(address.into())));
     Ok(subjects)
@@ -242,7 +244,7 @@ fn table(subjects: &[Subject], sizes: &Sizes) -> String {
     );
     let width = |subject: &Subject| if subject.is_measured() { 30 } else { 9 };
     for subject in subjects {
-        let _ = write!(text, "{:>1$}", subject.name, width(subject));
+        let _ = write!(text, " {:>1$}", subject.name, width(subject) - 1);
     }
     for (index, work) in WORKLOADS.iter().enumerate() {
         if subjects.iter().all(|subject| subject.samples[index].is_empty()) {
@@ -270,6 +272,29 @@ fn table(subjects: &[Subject], sizes: &Sizes) -> String {
         }
     }
     text.push('\n');
+    text
+}
+
+/// Compares this build with each other one round by round, which cancels the machine's drift.
+fn ratios(subjects: &[Subject]) -> String {
+    let mut text = String::new();
+    let mut builds = subjects.iter().filter(|subject| subject.is_measured());
+    let this = builds.next().expect("this build");
+    for other in builds {
+        let _ = writeln!(
+            text,
+            "\nThis build's time as a multiple of that of {} in the same round:\n\
+             the median and its 95 % confidence interval, which needs six rounds.\n",
+            other.name
+        );
+        for (index, work) in WORKLOADS.iter().enumerate() {
+            let rounds = this.samples[index].iter().zip(&other.samples[index]);
+            let ratios = rounds.map(|(this, other)| this.micros / other.micros);
+            if let Some(ratio) = Spread::of_median(ratios) {
+                let _ = writeln!(text, "{:<32}{ratio:.2}", work.name);
+            }
+        }
+    }
     text
 }
 
