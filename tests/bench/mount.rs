@@ -7,18 +7,18 @@
 mod chart;
 mod idle;
 pub mod memory_fs;
+mod report;
 mod round_trips;
 mod take_over;
 mod walk;
 mod workloads;
 
-use std::fmt::Write;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use znodefs_tests::{Mount, Server, Spread, WireClient, Znoded, binary};
+use znodefs_tests::{Mount, Server, WireClient, Znoded, binary};
 
 use workloads::{Sizes, Tree, WORKLOADS, WRITES, Workload};
 
@@ -134,7 +134,7 @@ pub fn run() -> Result<()> {
     let mut random = fastrand::Rng::with_seed(0);
     for round in 1..=sizes.rounds {
         for (index, work) in WORKLOADS.iter().enumerate().filter(|(_, work)| is_wanted(work)) {
-            // A subject inherits the aftermath of the one before it.
+            // Background work of one subject slows the next, so a fixed order would bias them.
             let mut order: Vec<_> = subjects.iter_mut().collect();
             random.shuffle(&mut order);
             for subject in order {
@@ -145,13 +145,7 @@ pub fn run() -> Result<()> {
         }
         eprintln!("round {round} of {}", sizes.rounds);
     }
-    print!("{}{}", table(&subjects, &sizes), ratios(&subjects));
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/bench");
-    std::fs::create_dir_all(&directory)?;
-    let directory = directory.canonicalize()?;
-    std::fs::write(directory.join("mount.csv"), csv(&subjects))?;
-    chart::draw(&directory.join("mount.svg"), &subjects)?;
-    println!("\nall samples: {0}/mount.csv, chart: {0}/mount.svg", directory.display());
+    report::write(&subjects, &sizes)?;
     drop(subjects);
     if only_reads || only_writes || flags.contains(&"--calls") {
         return Ok(());
@@ -232,93 +226,4 @@ fn now() -> Instant {
 fn requests_sent(root: &Path) -> Option<f64> {
     let text = std::fs::read_to_string(root.join("@status/stats")).ok()?;
     text.lines().find_map(|line| line.strip_prefix("requests_sent "))?.parse().ok()
-}
-
-/// Returns the medians, and their ratios to those of `fuser` and `client`.
-fn table(subjects: &[Subject], sizes: &Sizes) -> String {
-    let mut text = format!(
-        "Median of {} rounds in µs per operation. In parentheses: the time as a multiple of a FUSE\n\
-         file system's that only answers, and of a client's that sends the same changes; then the\n\
-         requests to servers.\n\n{:<32}",
-        sizes.rounds, ""
-    );
-    let width = |subject: &Subject| if subject.is_measured() { 30 } else { 9 };
-    for subject in subjects {
-        let _ = write!(text, " {:>1$}", subject.name, width(subject) - 1);
-    }
-    for (index, work) in WORKLOADS.iter().enumerate() {
-        if subjects.iter().all(|subject| subject.samples[index].is_empty()) {
-            continue;
-        }
-        let _ = write!(text, "\n{:<32}", format!("{} {}", (work.count)(sizes), work.name));
-        let floors = [1, 2].map(|floor: usize| subjects[floor].median(index));
-        for subject in subjects {
-            let Some(median) = subject.median(index) else {
-                let _ = write!(text, "{:>1$}", "–", width(subject));
-                continue;
-            };
-            let mut cell = format!("{:.1}", median.micros);
-            if subject.is_measured() {
-                let ratio = |floor: Option<Sample>| {
-                    floor.map_or("–".into(), |floor| {
-                        format!("{:.2}", median.micros / floor.micros)
-                    })
-                };
-                let requests = median.requests.unwrap_or_default();
-                let [fuser, client] = floors.map(ratio);
-                let _ = write!(cell, " ({fuser:>5} {client:>5} {requests:>5.2})");
-            }
-            let _ = write!(text, "{cell:>0$}", width(subject));
-        }
-    }
-    text.push('\n');
-    text
-}
-
-/// Compares this build with each other one round by round, which cancels the machine's drift.
-fn ratios(subjects: &[Subject]) -> String {
-    let mut text = String::new();
-    let mut builds = subjects.iter().filter(|subject| subject.is_measured());
-    let this = builds.next().expect("this build");
-    for other in builds {
-        let _ = writeln!(
-            text,
-            "\nThis build's time as a multiple of that of {} in the same round:\n\
-             the median and its 95 % confidence interval, which needs six rounds.\n",
-            other.name
-        );
-        for (index, work) in WORKLOADS.iter().enumerate() {
-            let rounds = this.samples[index].iter().zip(&other.samples[index]);
-            let ratios = rounds.map(|(this, other)| this.micros / other.micros);
-            if let Some(ratio) = Spread::of_median(ratios) {
-                let _ = writeln!(text, "{:<32}{ratio:.2}", work.name);
-            }
-        }
-    }
-    text
-}
-
-impl Subject {
-    fn is_measured(&self) -> bool {
-        matches!(self.place, Place::Znodes(_))
-    }
-}
-
-fn csv(subjects: &[Subject]) -> String {
-    let mut text = String::from("work,subject,round,microseconds,requests\n");
-    for (index, work) in WORKLOADS.iter().enumerate() {
-        for subject in subjects {
-            for (round, sample) in (1..).zip(&subject.samples[index]) {
-                let requests = sample.requests.map(|requests| format!("{requests:.2}"));
-                let requests = requests.unwrap_or_default();
-                let Sample { micros, .. } = sample;
-                let _ = writeln!(
-                    text,
-                    "\"{}\",{},{round},{micros:.1},{requests}",
-                    work.name, subject.name
-                );
-            }
-        }
-    }
-    text
 }
