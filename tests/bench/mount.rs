@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use znodefs_tests::{Mount, Server, WireClient, Znoded, binary};
+use znodefs_tests::{Mount, Server, Spread, WireClient, Znoded, binary};
 
 use workloads::{Sizes, Tree, WORKLOADS, WRITES, Workload};
 
@@ -209,11 +209,14 @@ impl Subject {
         Ok(Some(Sample { micros, requests }))
     }
 
-    /// Returns the median time of a work, and its requests.
+    /// Returns the median time and requests of a work.
     fn median(&self, work: usize) -> Option<Sample> {
-        let mut samples = self.samples[work].clone();
-        samples.sort_by(|one, other| one.micros.total_cmp(&other.micros));
-        samples.get(samples.len() / 2).copied()
+        let median = |values: Vec<f64>| (!values.is_empty()).then(|| Spread::of(values).median);
+        let samples = &self.samples[work];
+        Some(Sample {
+            micros: median(samples.iter().map(|it| it.micros).collect())?,
+            requests: median(samples.iter().filter_map(|it| it.requests).collect()),
+        })
     }
 }
 

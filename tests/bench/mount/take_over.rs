@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use znodefs_tests::deadline::pause;
-use znodefs_tests::{Mount, Server, WireClient, Znoded};
+use znodefs_tests::{Mount, Server, Spread, WireClient, Znoded};
 
 use crate::mount::{now, workloads};
 
@@ -35,12 +35,11 @@ pub fn measure(programs: &[PathBuf], rounds: usize) -> Result<()> {
                 })?);
             }
         }
-        for (program, (_, pauses)) in programs.iter().zip(&mut mounts) {
-            pauses.sort_unstable();
-            let [median, longest] =
-                [rounds / 2, rounds - 1].map(|at| pauses[at].as_secs_f64() * 1e3);
+        for (program, (_, pauses)) in programs.iter().zip(&mounts) {
+            let Spread { median, most, .. } =
+                Spread::of(pauses.iter().map(|pause| pause.as_secs_f64() * 1e3));
             let row = format!("{files} inodes");
-            println!("{row:<32}{median:>9.1}{longest:>9.1}  {}", program.display());
+            println!("{row:<32}{median:>9.1}{most:>9.1}  {}", program.display());
         }
     }
     Ok(())
