@@ -205,6 +205,7 @@ pub fn server_name(host: &str) -> Option<ServerName<'static>> {
 
 /// Returns the ciphers and key exchanges for connections with certificates.
 #[doc(hidden)]
+#[allow(deprecated, reason = "ring has no post-quantum key exchange, which docs/tls.md says")]
 pub fn provider() -> CryptoProvider {
     let mut provider = rustls::crypto::ring::default_provider();
     // In TLS 1.2, a server presents a certificate on P-521 only to clients that offer this group.

@@ -241,7 +241,9 @@ fn certificates_of_version_one_are_verified() {
         let key = rustls::crypto::ring::sign::any_supported_type(&load(key).key).unwrap();
         let key = SingleCertAndKey::from(CertifiedKey::new(load(certificate).chain, key));
         let roots = store::authorities(&file(replica.directory.join("ca.pem"))).unwrap();
-        let config = ClientConfig::builder_with_protocol_versions(&[version])
+        let config = ClientConfig::builder_with_provider(Arc::new(znodefs::tls::provider()))
+            .with_protocol_versions(&[version])
+            .unwrap()
             .with_root_certificates(roots)
             .with_client_cert_resolver(Arc::new(key));
         let session = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap());

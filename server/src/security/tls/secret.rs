@@ -65,7 +65,7 @@ fn signing_key(secret: &str, provider: &CryptoProvider) -> Result<Arc<dyn Signin
 
 /// Creates the configurations for both directions from the secrets in a file.
 pub(super) fn configs(file: &StoreFile) -> Result<TlsConfigs, TlsError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(znodefs::tls::provider());
     let failed = |error: Error| TlsError::new(file, error.to_string());
     let mut own = None;
     let mut accepted = Vec::new();

@@ -28,7 +28,7 @@ async fn connect(host: &str) -> (Result<Transport, String>, io::Result<Transport
     std::fs::write(&authorities, own.cert.pem()).unwrap();
     let tls = ClientTls::load(ClientFiles { authorities, certificate: None, key: None }).unwrap();
     let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crate::tls::provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
