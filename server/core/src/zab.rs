@@ -137,6 +137,7 @@ impl Zab {
     pub fn step(&mut self, now_ms: u64, event: Event, effects: &mut Vec<Effect>) {
         self.state.now = self.state.now.max(now_ms);
         std::mem::swap(&mut self.state.effects, effects);
+        self.state.disconnect_reasons.clear();
         let served = self.state.serving;
         let next = self.on_event(event);
         self.state.vouched = None;
@@ -184,6 +185,11 @@ impl Zab {
     /// Returns whether a learner reports its active sessions with the next message that it receives.
     pub fn is_report_due(&self, now_ms: u64) -> bool {
         matches!(&self.role, Role::Following(follower) if follower.is_report_due(now_ms))
+    }
+
+    /// Returns the time between two pings or heartbeats of this replica in milliseconds.
+    pub fn ping_interval_ms(&self) -> u64 {
+        self.state.settings.ping_interval_ms()
     }
 
     /// Returns the zxid for the next proposal, or `None` if this replica may not propose.
@@ -247,6 +253,19 @@ impl Zab {
         ids.push(self.state.id);
         ids.sort_unstable();
         ids
+    }
+
+    /// Returns why the last step has disconnected a learner, unless a change of role is the reason.
+    pub fn disconnect_reason(&self, connection: PeerConnectionId) -> Option<&'static str> {
+        let mut reasons = self.state.disconnect_reasons.iter();
+        reasons.find(|(closed, _)| *closed == connection).map(|(_, reason)| *reason)
+    }
+
+    /// Returns the zxid after which learners that are catching up still need the log.
+    pub fn log_needed_after(&self) -> Option<Zxid> {
+        let Role::Leading(leader) = &self.role else { return None };
+        let catching_up = leader.learners.values().filter(|one| !one.phase.is_forwarding());
+        catching_up.filter_map(|one| one.sent_to).min()
     }
 
     /// Returns the current configurations of the ensemble.

@@ -64,7 +64,7 @@ impl Leader {
         }
         let Some(handler) = self.learners.get_mut(&connection) else { return Next::Stay };
         if !handler.phase.is_synced() || !state.window.may_contain(ack.zxid()) {
-            return self.drop_learner(state, connection);
+            return self.drop_learner(state, connection, "unexpected ACK");
         }
         handler.acked = handler.acked.max(ack.zxid());
         self.advance_commit(state)

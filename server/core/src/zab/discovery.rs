@@ -37,11 +37,11 @@ impl Leader {
         observer: bool,
     ) -> Next {
         if self.learners.contains_key(&connection) {
-            return self.drop_learner(state, connection);
+            return self.drop_learner(state, connection, "learner introduced itself twice");
         }
         let voter = state.quorum.is_voter(sid);
         if info.configuration > state.quorum.last_seen().version {
-            state.effects.push(Effect::Disconnect(connection));
+            state.disconnect(connection, "learner has a newer configuration");
             if voter {
                 return Next::Look("learner has a newer configuration");
             }
@@ -53,7 +53,7 @@ impl Leader {
         let knows = info.configuration == state.quorum.last_seen().version;
         let observer = !voter || (observer && knows);
         for earlier in self.connections(|handler| handler.sid == sid) {
-            state.effects.push(Effect::Disconnect(earlier));
+            state.disconnect(earlier, "learner has opened a new connection");
             self.learners.remove(&earlier);
         }
         self.learners.insert(connection, LearnerHandler::new(state, sid, observer));
@@ -138,7 +138,7 @@ impl Leader {
     ) -> Next {
         let Some(handler) = self.learners.get_mut(&connection) else { return Next::Stay };
         if handler.phase != HandlerPhase::Promising {
-            return self.drop_learner(state, connection);
+            return self.drop_learner(state, connection, "unexpected ACKEPOCH");
         }
         handler.phase = HandlerPhase::Waiting;
         handler.promise_ms = state.now - handler.asked_at;

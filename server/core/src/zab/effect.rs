@@ -36,7 +36,7 @@ pub enum Effect {
         /// The leader.
         peer: ServerId,
     },
-    /// Close a connection after sending all queued packets.
+    /// Close a connection after sending the queued packets, unless that takes long.
     Disconnect(PeerConnectionId),
     /// Send a packet. If the queue of a connection exceeds the driver's limit, the driver closes
     /// it, and the learner synchronizes again.

@@ -96,6 +96,9 @@ pub(super) enum HandlerPhase {
     Waiting,
     /// A part of its missing history is being read from the log.
     Reading(ReadId),
+    /// A snapshot or a long part of its history is on its way. The answer to the ping with this
+    /// number shows that it has arrived.
+    Receiving(u64),
     /// Received its history and NEWLEADER, and receives new proposals.
     Synchronizing,
     /// Acknowledged NEWLEADER, so its acknowledgements count.
@@ -121,6 +124,8 @@ pub(super) struct LearnerHandler {
     pub(super) last_zxid: Zxid,
     /// The end of the history sent so far, or `None` if the synchronization mode is not chosen yet.
     pub(super) sent_to: Option<Zxid>,
+    /// The length in bytes of the last long part of its history that came from memory.
+    pub(super) part_bytes: usize,
     /// The end of the history sent before NEWLEADER.
     pub(super) synced_to: Zxid,
     /// The last zxid that it acknowledged.
@@ -172,6 +177,7 @@ impl LearnerHandler {
             current_epoch: Epoch(0),
             last_zxid: Zxid::ZERO,
             sent_to: None,
+            part_bytes: usize::MAX,
             synced_to: Zxid::ZERO,
             acked: Zxid::ZERO,
             heard_at: state.now,
@@ -264,7 +270,9 @@ impl Leader {
             }
             Packet::Request { payload } => self.on_request(state, connection, payload),
             Packet::Sync { token } => self.on_sync(state, Some(connection), token),
-            _ => self.drop_learner(state, connection),
+            _ => {
+                self.drop_learner(state, connection, "learner sent a packet that only leaders send")
+            }
         }
     }
 
@@ -273,8 +281,9 @@ impl Leader {
         &mut self,
         state: &mut ZabState,
         connection: PeerConnectionId,
+        reason: &'static str,
     ) -> Next {
-        state.effects.push(super::effect::Effect::Disconnect(connection));
+        state.disconnect(connection, reason);
         self.on_disconnected(state, connection)
     }
 

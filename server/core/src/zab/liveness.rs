@@ -51,8 +51,8 @@ impl Leader {
             self.ping_at = state.now + interval_ms;
             self.ping(state);
             self.note_lag(state);
-            for connection in self.overdue(state) {
-                let next = self.drop_learner(state, connection);
+            for (connection, reason) in self.overdue(state) {
+                let next = self.drop_learner(state, connection, reason);
                 if next != Next::Stay {
                     return next;
                 }
@@ -75,8 +75,8 @@ impl Leader {
         }
     }
 
-    /// Returns the learners that did not answer or acknowledge in time.
-    fn overdue(&self, state: &ZabState) -> impl IntoIterator<Item = PeerConnectionId> + use<> {
+    /// Returns the learners that did not answer or acknowledge in time, each with the reason.
+    fn overdue(&self, state: &ZabState) -> Vec<(PeerConnectionId, &'static str)> {
         let limit = state.settings.sync_limit_ms();
         let peer_limit = state.settings.peer_timeout_ms.map_or(limit, |timeout| {
             limit.min(timeout.saturating_sub(state.settings.ping_interval_ms()))
@@ -93,10 +93,17 @@ impl Leader {
         let is_quorum_ahead = self.has_quorum(state, |handler| {
             handler.phase.is_synced() && !is_silent(handler) && !lags(handler)
         });
-        self.connections(|handler| match handler.phase.is_synced() {
-            true => is_silent(handler) || is_quorum_ahead && lags(handler),
-            false => handler.deadline <= state.now,
-        })
+        let reason = |handler: &LearnerHandler| match handler.phase.is_synced() {
+            true if is_silent(handler) => {
+                Some("learner was silent for longer than quorum.peerTimeout or syncLimit")
+            }
+            true => (is_quorum_ahead && lags(handler))
+                .then_some("follower lagged behind the quorum for longer than syncLimit"),
+            false => (handler.deadline <= state.now)
+                .then_some("synchronization made no progress within initLimit"),
+        };
+        let learners = self.learners.iter();
+        learners.filter_map(|(connection, handler)| Some((*connection, reason(handler)?))).collect()
     }
 
     /// Extends the deadlines after a part of a message was exchanged with a learner, or the learner

@@ -12,7 +12,7 @@ use super::Zab;
 use super::effect::Effect;
 use super::event::PeerConnectionId;
 use super::follower::Follower;
-use super::leader::{Leader, Next, PendingSync};
+use super::leader::{HandlerPhase, Leader, Next, PendingSync};
 use super::packet::Packet;
 use super::settings::PINGS_PER_TIMEOUT;
 use super::state::ZabState;
@@ -117,8 +117,10 @@ impl Leader {
             let from = handler.sid;
             state.effects.push(Effect::SessionsTouched { from, touched });
         }
+        let has_received =
+            matches!(handler.phase, HandlerPhase::Receiving(ping) if ping <= sequence);
         self.answer_syncs(state);
-        Next::Stay
+        if has_received { self.continue_history(state, connection) } else { Next::Stay }
     }
 
     /// Answers all syncs that are confirmed by a quorum and whose earlier proposals are committed.

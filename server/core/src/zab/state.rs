@@ -38,6 +38,8 @@ pub(super) struct ZabState {
     pub(super) read_configuration: ReadConfiguration,
     pub(super) now: u64,
     pub(super) effects: Vec<Effect>,
+    /// Why the leader has disconnected learners in this step.
+    pub(super) disconnect_reasons: Vec<(PeerConnectionId, &'static str)>,
     pub(super) disk: DiskQueue,
     pub(super) window: LogWindow,
     /// acceptedEpoch, which may still be in the disk queue.
@@ -83,6 +85,7 @@ impl ZabState {
             read_configuration: |_| None,
             now: 0,
             effects: Vec::new(),
+            disconnect_reasons: Vec::new(),
             disk: DiskQueue::new(
                 recovered.last_logged,
                 recovered.accepted_epoch,
@@ -154,6 +157,12 @@ impl ZabState {
         if !to.is_empty() {
             self.effects.push(Effect::Send { to, packet });
         }
+    }
+
+    /// Closes the connection of a learner while this replica keeps its role.
+    pub(super) fn disconnect(&mut self, connection: PeerConnectionId, reason: &'static str) {
+        self.disconnect_reasons.push((connection, reason));
+        self.effects.push(Effect::Disconnect(connection));
     }
 
     /// Returns a pseudorandom number below `bound`.

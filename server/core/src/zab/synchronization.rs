@@ -9,6 +9,11 @@
 //!
 //! The learner is registered for new proposals in the same step in which the last history is sent,
 //! so it misses none, and UPTODATE contains the latest commit.
+//!
+//! That step comes when little is left. Until then the learner gets a snapshot, or a long part of
+//! its history, only after the previous one has arrived, and new transactions wait in the log
+//! instead of the queue of its connection. So it joins at the first attempt if the writes alone fit
+//! its link, and has no backlog then.
 
 use znodefs_wire::{Epoch, Zxid};
 
@@ -24,6 +29,8 @@ use super::state::ZabState;
 const HISTORY_ENTRIES_MAX: usize = 512;
 /// The size in bytes after which a history message ends.
 const HISTORY_BYTES_MAX: usize = 1 << 20;
+/// The size in bytes of the history that may be left when a learner is registered for proposals.
+const LAST_PART_BYTES_MAX: usize = 1 << 20;
 
 impl Leader {
     /// Starts the synchronization of a learner if the leader is ready. For followers, a quorum must
@@ -101,9 +108,10 @@ impl Leader {
             }
             (LogRead::Unavailable, None) if learner < state.delivered => {
                 self.begin_history(state, connection, SyncMode::Snap(state.delivered));
+                return self.await_receipt(state, connection);
             }
             // The entries were purged in the meantime. The learner will reconnect.
-            _ => return self.drop_learner(state, connection),
+            _ => return self.drop_learner(state, connection, "the log lacks its history"),
         }
         self.continue_history(state, connection)
     }
@@ -137,9 +145,15 @@ impl Leader {
         handler.sent_to = Some(start);
     }
 
-    /// Continues to send history. If the rest is in memory, sends it with NEWLEADER and registers
-    /// the learner for new proposals in the same step. Otherwise reads the next part from the log.
-    fn continue_history(&mut self, state: &mut ZabState, connection: PeerConnectionId) -> Next {
+    /// Continues to send history. If the rest is in memory and short, sends it with NEWLEADER and
+    /// registers the learner for new proposals in the same step.
+    pub(super) fn continue_history(
+        &mut self,
+        state: &mut ZabState,
+        connection: PeerConnectionId,
+    ) -> Next {
+        self.on_progress(state, connection);
+        let is_established = self.is_established();
         let Some(handler) = self.learners.get_mut(&connection) else { return Next::Stay };
         let Some(sent_to) = handler.sent_to else { return Next::Stay };
         if sent_to < state.window.base() {
@@ -147,11 +161,27 @@ impl Leader {
             return Next::Stay;
         }
         let end = if handler.observer { state.committed } else { state.window.last() };
+        let rest: Vec<LogEntry> = state.window.between(sent_to, end).cloned().collect();
+        let bytes = rest.iter().map(|entry| entry.payload.len()).sum();
+        // Waiting helps only while the parts shrink.
+        if is_established && LAST_PART_BYTES_MAX < bytes && bytes < handler.part_bytes {
+            handler.part_bytes = bytes;
+            self.send_entries(state, connection, rest);
+            return self.await_receipt(state, connection);
+        }
         handler.synced_to = end;
         handler.phase = HandlerPhase::Synchronizing;
-        let rest: Vec<LogEntry> = state.window.between(sent_to, end).cloned().collect();
         self.send_entries(state, connection, rest);
         state.send(connection, Packet::NewLeader { epoch: self.epoch });
+        Next::Stay
+    }
+
+    /// Sends no more history until the learner has received what is on its way.
+    fn await_receipt(&mut self, state: &mut ZabState, connection: PeerConnectionId) -> Next {
+        self.ping(state);
+        if let Some(handler) = self.learners.get_mut(&connection) {
+            handler.phase = HandlerPhase::Receiving(self.ping_sequence);
+        }
         Next::Stay
     }
 
@@ -192,7 +222,7 @@ impl Leader {
         let established = self.is_established();
         let Some(handler) = self.learners.get_mut(&connection) else { return Next::Stay };
         if handler.phase != HandlerPhase::Synchronizing || epoch != self.epoch {
-            return self.drop_learner(state, connection);
+            return self.drop_learner(state, connection, "unexpected ACK of NEWLEADER");
         }
         handler.phase = HandlerPhase::Synced;
         handler.acked = handler.synced_to;

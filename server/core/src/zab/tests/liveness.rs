@@ -33,6 +33,8 @@ fn a_silent_follower_is_disconnected_after_sync_limit() {
     let effects = leader.pass(TICK_MS);
     assert!(effects.iter().any(|e| matches!(e, Effect::Disconnect(PeerConnectionId(1)))));
     assert_eq!(looked(&effects), Some("lost quorum of followers"));
+    let reason = leader.zab.disconnect_reason(PeerConnectionId(1));
+    assert!(reason.is_some_and(|reason| reason.contains("silent")), "{reason:?}");
 }
 
 /// Returns a leader that has committed a proposal with follower 1, and without follower 2.

@@ -109,7 +109,68 @@ fn a_snapshot_is_sent_if_the_log_is_too_short() {
         matches!(effects[0], Effect::SendSnapshot { zxid: at, .. } if at == zxid(1, 3)),
         "{effects:?}"
     );
-    assert_eq!(sent(&effects, 1), [Packet::NewLeader { epoch: Epoch(2) }]);
+    assert_eq!(sent(&effects, 1), [ping(1)]);
+    assert_eq!(leader.zab.log_needed_after(), Some(zxid(1, 3)));
+    assert_eq!(sent(&leader.packet(1, ping(1)), 1), [Packet::NewLeader { epoch: Epoch(2) }]);
+    assert_eq!(leader.zab.log_needed_after(), None);
+}
+
+fn ping(sequence: u64) -> Packet {
+    Packet::Ping { sequence, touched: Vec::new() }
+}
+
+/// Commits these transactions of 1 MB with follower 1. Returns the packets for learner 2.
+fn write_megabytes(leader: &mut Replica, counters: std::ops::Range<u32>) -> Vec<Packet> {
+    let mut effects = Vec::new();
+    for counter in counters {
+        let entry = LogEntry { zxid: zxid(2, counter), payload: vec![0; 1_000_000].into() };
+        effects.extend(leader.step_and_sync(Event::Propose(vec![entry])));
+        effects.extend(leader.packet(1, Packet::Ack(Ack::forged(zxid(2, counter)))));
+    }
+    sent(&effects, 2)
+}
+
+/// Returns a serving leader that sends a snapshot to learner 2, and the ping that follows it.
+fn leader_sending_a_snapshot() -> (Replica, Packet) {
+    let mut leader = Replica::serving_leader();
+    leader.learner_connects(2);
+    leader.packet(2, Packet::FollowerInfo(learner_info(1)));
+    leader.packet(2, Packet::AckEpoch(AckEpoch::forged(Epoch(1), zxid(1, 1))));
+    let effects = leader.step(Event::LogRead { read: ReadId(1), answer: LogRead::Unavailable });
+    (leader, sent(&effects, 2).remove(0))
+}
+
+/// Answers a ping as learner 2. Returns the number of entries that follow, and the last packet.
+fn next_part(leader: &mut Replica, pong: Packet) -> (usize, Packet) {
+    let mut packets = sent(&leader.packet(2, pong), 2);
+    let entries = packets.iter().map(|packet| match packet {
+        Packet::Proposal { entries } => entries.len(),
+        _ => 0,
+    });
+    (entries.sum(), packets.pop().unwrap())
+}
+
+#[test]
+fn writes_wait_in_the_log_until_a_learner_has_received_its_snapshot_and_most_of_its_history() {
+    let (mut leader, mut last) = leader_sending_a_snapshot();
+    for counters in [1..11, 11..15, 15..16] {
+        assert_eq!(write_megabytes(&mut leader, counters.clone()), []);
+        assert!(sent(&leader.packet(2, ping(0)), 2).is_empty(), "it only reports progress");
+        let entries;
+        (entries, last) = next_part(&mut leader, last);
+        assert_eq!(entries, counters.len());
+    }
+    assert_eq!(last, Packet::NewLeader { epoch: Epoch(2) });
+    assert_eq!(write_megabytes(&mut leader, 16..17).len(), 2, "a proposal and its commit");
+}
+
+#[test]
+fn a_learner_that_does_not_gain_on_the_writes_is_registered_anyway() {
+    let (mut leader, pong) = leader_sending_a_snapshot();
+    write_megabytes(&mut leader, 1..4);
+    let (_, pong) = next_part(&mut leader, pong);
+    write_megabytes(&mut leader, 4..8);
+    assert_eq!(next_part(&mut leader, pong), (4, Packet::NewLeader { epoch: Epoch(2) }));
 }
 
 /// The tree of a restarted leader may be older than its log.
