@@ -2,12 +2,17 @@
 //! snapshots (ZOOKEEPER-3231), and never removes the log after the oldest one kept.
 
 use tracing::{info, warn};
+use znodefs::Zxid;
 
 use super::disk::DiskError;
 use super::history::retire;
 use super::log::reader::LogReader;
 use super::snapshot::files::SnapshotFiles;
 use super::snapshot::{SnapshotError, SnapshotInfo, parse_snapshot_name};
+
+/// How many bytes of the log are kept for a learner beyond twice the length of a snapshot. If the
+/// writes fit its link, a learner is never behind by more than its snapshot.
+const LEARNER_BYTES_EXTRA: u64 = 1 << 30;
 
 /// The number of files removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -88,11 +93,22 @@ fn remove_older(
     Ok(Purged { snapshots: names.len(), segments })
 }
 
+/// Returns the zxid after which a learner needs the log, unless it is too far behind to catch up.
+fn needed_by_learner(log: &LogReader, snapshot: &SnapshotInfo) -> Option<Zxid> {
+    let view = log.index().view();
+    let after = view.needed_after?;
+    let needed = view.segments.iter().enumerate().filter(|(index, _)| view.last_of(*index) > after);
+    let bytes: u64 = needed.filter_map(|(_, segment)| log.disk().length(&segment.name).ok()).sum();
+    (bytes <= 2 * snapshot.length + LEARNER_BYTES_EXTRA).then_some(after)
+}
+
 fn remove_segments(log: &LogReader, oldest_kept: &SnapshotInfo) -> Result<usize, DiskError> {
+    let through = needed_by_learner(log, oldest_kept).unwrap_or(oldest_kept.zxid);
+    let through = through.min(oldest_kept.zxid);
     let mut removed = 0;
     loop {
         let obsolete = log.index().with(|view| {
-            let unneeded = view.segments.len() > 1 && view.last_of(0) <= oldest_kept.zxid;
+            let unneeded = view.segments.len() > 1 && view.last_of(0) <= through;
             unneeded.then(|| view.segments.remove(0))
         });
         let Some(segment) = obsolete else { return Ok(removed) };

@@ -80,6 +80,11 @@ impl LogReader {
         self.index.with(|view| view.segments.is_empty())
     }
 
+    /// Asks purges to keep the log after `zxid` for a learner, or no longer.
+    pub(crate) fn keep_after(&self, zxid: Option<Zxid>) {
+        self.index.with(|view| view.needed_after = zxid);
+    }
+
     pub(crate) fn index(&self) -> &LogIndex {
         &self.index
     }

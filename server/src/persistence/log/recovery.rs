@@ -59,7 +59,8 @@ impl FoundLog {
             return Ok(RecoveredLog { index: LogIndex::default(), active: None });
         };
         let index = LogIndex::default();
-        index.with(|view| *view = LogView { segments, last: tail.last, end: tail.end });
+        let (last, end) = (tail.last, tail.end);
+        index.with(|view| *view = LogView { segments, last, end, needed_after: None });
         let mut file = disk.open(&newest.name)?;
         let mut allocated = tail.length;
         if tail.garbage > 0 {

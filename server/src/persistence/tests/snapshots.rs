@@ -168,6 +168,18 @@ fn zookeeper_3231_item_18_a_purge_ignores_damaged_snapshots() {
 }
 
 #[test]
+fn a_purge_keeps_the_log_that_a_learner_still_needs() {
+    let disk = MemoryDisk::new(1);
+    let parts = sample(&disk);
+    parts.reader.keep_after(Some(zxid(25)));
+    purge(&parts.snapshots, &parts.reader, 1).unwrap();
+    assert_eq!(parts.reader.base(), zxid(20));
+    parts.reader.keep_after(None);
+    purge(&parts.snapshots, &parts.reader, 1).unwrap();
+    assert_eq!(parts.reader.base(), zxid(50));
+}
+
+#[test]
 fn a_purge_keeps_the_newest_snapshots_and_the_log_after_them() {
     let disk = MemoryDisk::new(1);
     let parts = sample(&disk);
