@@ -9,6 +9,7 @@ pub use crate::ensemble::snapshot_transfer::{NextMessage, SnapshotTransfer};
 pub use crate::ensemble::storage_backend::Workers;
 pub use crate::ensemble::{Driver, RecoveredMember};
 pub use crate::error::FatalError;
+pub use crate::link::backlog::Backlog;
 pub use crate::link::handshake::Hello;
 pub use crate::link::quorum_port::PortEvent;
 pub use crate::link::{LinkEvent, Plane};

@@ -5,6 +5,7 @@
 //! connections between learners and the leader on request. Messages in flight on a broken
 //! connection are lost, and the protocol above starts over on the next one.
 
+pub(crate) mod backlog;
 mod endpoint;
 pub(crate) mod foreign_protocol;
 pub(crate) mod frame;

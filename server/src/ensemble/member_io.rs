@@ -51,7 +51,11 @@ pub trait MemberIo: Workers {
     fn send(&self, connection: u64, payload: &[u8]);
     /// Sends the queued messages.
     fn flush(&self) {}
-    /// Closes a quorum connection after sending all queued messages.
+    /// Returns the number of bytes that are queued on a quorum connection.
+    fn unsent_bytes(&self, _connection: u64) -> usize {
+        0
+    }
+    /// Closes a quorum connection after sending the queued messages, unless that takes long.
     fn disconnect(&self, connection: u64);
     /// Restricts connections to members of this ensemble.
     fn set_ensemble_id(&self, ensemble_id: EnsembleId);
@@ -159,6 +163,10 @@ impl MemberIo for SystemIo {
         if let Some(ports) = &self.ports {
             ports.port.flush();
         }
+    }
+
+    fn unsent_bytes(&self, connection: u64) -> usize {
+        self.ports.as_ref().map_or(0, |ports| ports.port.unsent_bytes(connection))
     }
 
     fn disconnect(&self, connection: u64) {

@@ -134,17 +134,18 @@ impl SnapshotTransfer {
 
     /// Sends the whole snapshot.
     pub(super) async fn send(mut self, stream: FrameStream) {
+        let zxid = self.cursor.zxid();
         loop {
             match self.next_message() {
                 NextMessage::Message(payload) if stream.send(&payload).await => {}
                 NextMessage::Complete => break,
                 NextMessage::Message(_) | NextMessage::Failed => {
+                    warn!(%zxid, bytes = self.bytes, "snapshot transfer interrupted");
                     return stream.abort("snapshot transfer failed");
                 }
             }
         }
-        let (zxid, bytes) = (self.cursor.zxid(), self.bytes);
-        info!(%zxid, bytes, "snapshot sent to learner");
+        info!(%zxid, bytes = self.bytes, "snapshot sent to learner");
     }
 }
 

@@ -11,7 +11,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use znodefs::tls::Transport;
 
-use super::frame::{self, HEADER_LENGTH, Header};
+use super::backlog::Backlog;
+use super::frame::{HEADER_LENGTH, Header};
 use shared_stream::SharedStream;
 
 /// Size of the read buffer in bytes.
@@ -45,16 +46,11 @@ pub(super) struct SendQueue {
 
 #[derive(Default)]
 struct Unsent {
-    bytes: Vec<u8>,
+    backlog: Backlog,
     /// The connection while it runs, for direct writes.
     socket: Option<SharedStream>,
-    /// Whether the connection's task is writing.
-    writing: bool,
-    /// Frames to send after the current stream; `None` without a stream.
-    after_stream: Option<Vec<u8>>,
-    /// Whether to reject new frames and to close the connection once the rest is written.
-    finishing: bool,
-    closed: Option<String>,
+    /// The bytes that the connection's task has taken and not written yet; `None` while it waits.
+    writing: Option<usize>,
 }
 
 impl SendQueue {
@@ -65,23 +61,11 @@ impl SendQueue {
     /// Queues a frame for the next [`send`](SendQueue::send). Closes the connection if more than
     /// `limit` bytes are unsent.
     pub(super) fn push(&self, payload: &[u8], limit: usize) -> bool {
-        let mut unsent = self.unsent.lock();
-        if unsent.closed.is_some() || unsent.finishing {
-            return false;
+        let is_queued = self.unsent.lock().backlog.push(payload, limit);
+        if !is_queued {
+            self.wake_all();
         }
-        let queue = match &mut unsent.after_stream {
-            Some(held) => held,
-            None => &mut unsent.bytes,
-        };
-        // A single frame may exceed the limit.
-        if !queue.is_empty() && queue.len() + payload.len() > limit {
-            let count = queue.len();
-            drop(unsent);
-            self.close(&format!("disconnected slow peer: {count} bytes unsent"));
-            return false;
-        }
-        frame::put_frame(queue, payload);
-        true
+        is_queued
     }
 
     /// Sends the queued frames, from the calling thread if possible, which saves waking the
@@ -89,7 +73,7 @@ impl SendQueue {
     pub(super) fn send(&self) {
         let mut unsent = self.unsent.lock();
         // A task that is writing will look for more frames.
-        if unsent.bytes.is_empty() || unsent.writing {
+        if unsent.backlog.writable().is_empty() || unsent.writing.is_some() {
             return;
         }
         let notify = if unsent.write_now() { &self.space } else { &self.wake };
@@ -100,68 +84,57 @@ impl SendQueue {
     /// Closes the connection and drops unsent frames.
     pub(super) fn close(&self, reason: &str) {
         let mut unsent = self.unsent.lock();
-        unsent.closed.get_or_insert_with(|| reason.to_string());
-        unsent.bytes = Vec::new();
+        unsent.backlog.close(reason);
         unsent.socket = None;
-        unsent.after_stream = None;
         drop(unsent);
+        self.wake_all();
+    }
+
+    /// See [`Backlog::finish`].
+    pub(super) fn finish(&self) {
+        self.unsent.lock().backlog.finish();
+        self.wake_all();
+    }
+
+    fn wake_all(&self) {
         self.wake.notify_one();
         self.space.notify_one();
     }
 
-    /// Closes the connection after writing all unsent frames.
-    pub(super) fn finish(&self) {
-        self.unsent.lock().finishing = true;
-        self.wake.notify_one();
+    /// Returns the number of bytes that the socket has not taken yet.
+    pub(super) fn unsent_bytes(&self) -> usize {
+        let unsent = self.unsent.lock();
+        unsent.backlog.unsent_bytes() + unsent.writing.unwrap_or(0)
     }
 
-    /// Starts a stream: until [`end_stream`](SendQueue::end_stream), only frames of
-    /// [`stream`](SendQueue::stream) are sent, and others wait.
+    /// See [`Backlog::start_stream`].
     pub(super) fn start_stream(&self) {
-        self.unsent.lock().after_stream.get_or_insert_with(Vec::new);
+        self.unsent.lock().backlog.start_stream();
     }
 
-    /// Queues a frame of the stream once at most `limit` bytes are unsent; returns `false` if the
-    /// connection is closed.
-    pub(super) async fn stream(&self, payload: &[u8], limit: usize) -> bool {
-        loop {
-            {
-                let mut unsent = self.unsent.lock();
-                if unsent.closed.is_some() {
-                    return false;
-                }
-                if unsent.bytes.is_empty() || unsent.bytes.len() + payload.len() <= limit {
-                    frame::put_frame(&mut unsent.bytes, payload);
-                    break;
-                }
-            }
-            self.space.notified().await;
-        }
+    /// Queues a frame of the stream once there is room; returns `false` if the connection has ended.
+    pub(super) async fn stream(&self, payload: &[u8]) -> bool {
+        self.wait_until(Backlog::has_room_for_stream).await;
+        let is_queued = self.unsent.lock().backlog.push_stream(payload);
         self.wake.notify_one();
-        true
+        is_queued
     }
 
-    /// Waits until at most `limit` bytes are unsent or the connection is closed.
+    /// Waits until at most `limit` bytes are queued or the connection has ended.
     pub(super) async fn wait_for_space(&self, limit: usize) {
-        loop {
-            {
-                let unsent = self.unsent.lock();
-                let held = unsent.after_stream.as_ref().map_or(0, Vec::len);
-                if unsent.closed.is_some() || unsent.bytes.len() + held <= limit {
-                    return;
-                }
-            }
+        self.wait_until(|backlog| backlog.unsent_bytes() <= limit).await;
+    }
+
+    async fn wait_until(&self, has_space: impl Fn(&Backlog) -> bool) {
+        let is_over = |backlog: &Backlog| backlog.has_ended() || has_space(backlog);
+        while !is_over(&self.unsent.lock().backlog) {
             self.space.notified().await;
         }
     }
 
     /// Ends the stream and releases the frames that wait for it.
     pub(super) fn end_stream(&self) {
-        let mut unsent = self.unsent.lock();
-        if let Some(mut held) = unsent.after_stream.take() {
-            unsent.bytes.append(&mut held);
-        }
-        drop(unsent);
+        self.unsent.lock().backlog.end_stream();
         self.wake.notify_one();
     }
 
@@ -170,35 +143,54 @@ impl SendQueue {
     async fn take(&self, spare: &mut Vec<u8>) -> Result<(), String> {
         loop {
             {
-                let mut unsent = self.unsent.lock();
-                unsent.writing = false;
-                if let Some(reason) = &unsent.closed {
-                    return Err(reason.clone());
+                let unsent = &mut *self.unsent.lock();
+                unsent.writing = None;
+                if let Some(reason) = unsent.backlog.close_reason() {
+                    return Err(reason.to_string());
                 }
-                if !unsent.bytes.is_empty() {
-                    unsent.writing = true;
-                    std::mem::swap(&mut unsent.bytes, spare);
+                if !unsent.backlog.writable().is_empty() {
+                    std::mem::swap(unsent.backlog.writable(), spare);
+                    unsent.writing = Some(spare.len());
                     self.space.notify_one();
                     return Ok(());
                 }
-                if unsent.finishing {
+                if unsent.backlog.has_ended() {
                     return Err("closed by this replica".to_string());
                 }
             }
             self.wake.notified().await;
         }
     }
+
+    /// Waits until the connection must end even during a write to a slow or stuck peer
+    /// (ZOOKEEPER-2201), and returns the reason.
+    async fn interrupted(&self) -> String {
+        while !self.unsent.lock().backlog.has_ended() {
+            self.wake.notified().await;
+        }
+        let closed = async {
+            loop {
+                if let Some(reason) = self.unsent.lock().backlog.close_reason() {
+                    return reason.to_string();
+                }
+                self.wake.notified().await;
+            }
+        };
+        let reason = tokio::time::timeout(Backlog::FINISH_LIMIT, closed).await;
+        reason.unwrap_or_else(|_| "closed by this replica with unsent messages".to_string())
+    }
 }
 
 impl Unsent {
     /// Writes the unsent frames. Returns false if the connection's task has to send the rest.
     fn write_now(&mut self) -> bool {
+        let bytes = self.backlog.writable();
         // The task sends a long queue in parts, without moving the rest.
-        let is_short = self.bytes.len() <= WRITE_LENGTH_MAX;
+        let is_short = bytes.len() <= WRITE_LENGTH_MAX;
         let Some(socket) = self.socket.as_ref().filter(|_| is_short) else { return false };
-        let count = socket.write_available(&self.bytes);
-        self.bytes.drain(..count);
-        self.bytes.is_empty()
+        let count = socket.write_available(bytes);
+        bytes.drain(..count);
+        bytes.is_empty()
     }
 }
 
@@ -243,6 +235,9 @@ async fn write_frames(mut writer: impl AsyncWrite + Unpin, queue: &SendQueue) ->
             for part in bytes.chunks(WRITE_LENGTH_MAX) {
                 writer.write_all(part).await?;
                 if part.len() == WRITE_LENGTH_MAX {
+                    if let Some(left) = &mut queue.unsent.lock().writing {
+                        *left -= part.len();
+                    }
                     tokio::task::yield_now().await;
                 }
             }
@@ -250,23 +245,11 @@ async fn write_frames(mut writer: impl AsyncWrite + Unpin, queue: &SendQueue) ->
         };
         let written = tokio::select! {
             written = write => written,
-            reason = queue.closed() => return reason,
+            reason = queue.interrupted() => return reason,
         };
         if let Err(error) = written {
             tokio::time::sleep(LAST_READ_LIMIT).await;
             return format!("cannot write: {error}");
-        }
-    }
-}
-
-impl SendQueue {
-    /// Waits until the connection is closed, even during a write to a stuck peer (ZOOKEEPER-2201).
-    async fn closed(&self) -> String {
-        loop {
-            if let Some(reason) = &self.unsent.lock().closed {
-                return reason.clone();
-            }
-            self.wake.notified().await;
         }
     }
 }
@@ -312,6 +295,7 @@ async fn read_frame(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::link::frame;
 
     #[tokio::test]
     async fn a_frame_that_arrives_in_parts_is_reported_before_it_is_complete() {
@@ -326,6 +310,17 @@ mod tests {
         };
         read_frames(first.chain(second), 100, take).await;
         assert_eq!(*received.lock(), ["whole", "part", "in parts"]);
+    }
+
+    #[tokio::test]
+    async fn a_finished_connection_does_not_wait_for_a_peer_that_reads_slowly() {
+        let (stream, _peer) = tokio::io::duplex(100);
+        let (reader, writer) = tokio::io::split(stream);
+        let queue = SendQueue::new();
+        queue.push(&[0; 1000], 1000);
+        queue.finish();
+        let reason = run_halves(reader, writer, &queue, 100, |_| {}).await;
+        assert!(reason.contains("unsent messages"), "{reason}");
     }
 
     #[tokio::test]

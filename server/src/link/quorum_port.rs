@@ -132,7 +132,13 @@ impl QuorumPort {
         self.shared.state.lock().connections.values().for_each(|queue| queue.send());
     }
 
-    /// Closes a connection after writing all unsent messages.
+    /// Returns the number of bytes that wait for the socket of a connection.
+    pub(crate) fn unsent_bytes(&self, connection: u64) -> usize {
+        let state = self.shared.state.lock();
+        state.connections.get(&connection).map_or(0, |queue| queue.unsent_bytes())
+    }
+
+    /// Closes a connection after writing its unsent messages, unless that takes long.
     pub(crate) fn disconnect(&self, connection: u64) {
         if let Some(queue) = self.shared.state.lock().connections.get(&connection) {
             queue.finish();
@@ -157,7 +163,7 @@ impl QuorumPort {
     pub(crate) fn start_stream(&self, connection: u64) -> Option<FrameStream> {
         let queue = self.shared.state.lock().connections.get(&connection).cloned()?;
         queue.start_stream();
-        Some(FrameStream { queue, limit: self.shared.endpoint.options.unsent_bytes_max })
+        Some(FrameStream { queue })
     }
 }
 
@@ -195,13 +201,12 @@ impl PortProbe {
 /// A stream of messages that takes precedence over others on its connection.
 pub(crate) struct FrameStream {
     queue: Arc<SendQueue>,
-    limit: usize,
 }
 
 impl FrameStream {
     /// Queues a message once there is space; returns `false` if the connection has ended.
     pub(crate) async fn send(&self, payload: &[u8]) -> bool {
-        self.queue.stream(payload, self.limit).await
+        self.queue.stream(payload).await
     }
 
     /// Closes the connection because the stream cannot be completed.
