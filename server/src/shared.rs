@@ -10,12 +10,14 @@ pub(crate) mod core_event;
 pub(crate) mod database;
 pub(crate) mod deletions;
 pub(crate) mod fan_out;
+pub(crate) mod lease;
 pub(crate) mod limits;
 pub(crate) mod listeners;
 pub(crate) mod metrics;
 pub(crate) mod registry;
 pub(crate) mod status;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicI64;
@@ -28,6 +30,7 @@ use tokio_util::task::TaskTracker;
 use tracing::warn;
 use znodefs::program::log::Limiter;
 use znodefs_core::authentication::FailedAttempts;
+use znodefs_core::zab::ServerId;
 
 use crate::base::clock::Clock;
 use crate::base::mailbox::Mailbox;
@@ -40,6 +43,7 @@ use audit::AuditLog;
 use clients::ClientLog;
 use core_event::CoreEvent;
 use database::Database;
+use lease::Leases;
 use limits::Limits;
 use listeners::Listeners;
 use metrics::Metrics;
@@ -70,6 +74,9 @@ pub struct SharedState {
     pub(crate) certificates: Mutex<CertificateHealth>,
     /// What the last check of the other voters has found.
     pub(crate) reachability: Mutex<Reachability>,
+    pub(crate) leases: Leases,
+    /// The bytes that wait to be sent to the leader, or to each learner, at the last look.
+    pub(crate) backlogs: Mutex<BTreeMap<ServerId, usize>>,
     /// The limits that all clients share.
     pub limits: Arc<Limits>,
     pub metrics: Arc<Metrics>,
@@ -118,6 +125,8 @@ impl SharedState {
             client_tls: None,
             certificates: Mutex::default(),
             reachability: Mutex::default(),
+            leases: Leases::default(),
+            backlogs: Mutex::default(),
             database,
             status: watch::Sender::new(ReplicaStatus::default()),
             warnings: Mutex::new(Limiter::once_per_minute()),

@@ -4,6 +4,7 @@
 mod effects;
 mod full_disk;
 mod group_commit;
+mod leases;
 mod reconfiguration;
 mod restored;
 mod waiting;
@@ -21,7 +22,7 @@ use znodefs_core::zab::{self, DiskTicket, PeerConnectionId, RoleKind};
 
 use super::disk::{DiskProgress, MemberDisk};
 use super::member_io::MemberIo;
-use super::message::{self, Message, ReceivedMessage, SharedIdentity};
+use super::message::{self, LeaseMessage, Message, ReceivedMessage, SharedIdentity};
 use super::read_only::ReadOnlyMode;
 use super::running_time::RunningTime;
 use super::snapshot_transfer::{IncomingSnapshot, ReceivedSnapshot};
@@ -37,6 +38,7 @@ use crate::shared::core_event::{CoreEvent, MemberEvent};
 use crate::shared::status::{ReplicaRole, ReplicaStatus};
 use full_disk::FullDisk;
 use group_commit::GroupCommitDelay;
+use leases::{LeaseTimer, RoundTrips, Route};
 use waiting::WaitingReport;
 
 /// Time limit for handing over the leadership at shutdown.
@@ -53,6 +55,7 @@ const DIRECT_SENDS_MAX: usize = 4;
 pub(super) struct QuorumConnection {
     pub peer: zab::ServerId,
     pub outgoing: bool,
+    round_trips: RoundTrips,
 }
 
 /// A member of an ensemble.
@@ -71,6 +74,7 @@ pub struct Driver {
     pub(super) read_only: ReadOnlyMode,
     full_disk: FullDisk,
     group_commit: GroupCommitDelay,
+    lease_timer: LeaseTimer,
     /// Whether it has logged that it waits with restored data.
     has_ignored_votes: bool,
     waiting: WaitingReport,
@@ -124,7 +128,9 @@ impl Driver {
         if parts.shared.config.is_member() && parts.shared.config.limits.hold_ms > 0 {
             parts.zab.enable_keeping_clients();
         }
+        let timeout_min_ms = parts.shared.config.session_timeout_min.as_millis() as u64;
         Driver {
+            lease_timer: LeaseTimer::new(parts.zab.ping_interval_ms(), timeout_min_ms),
             shared: parts.shared,
             environment: parts.environment,
             replica: parts.replica,
@@ -207,10 +213,12 @@ impl Driver {
         self.replica.tick(self.now, &mut self.effects);
         self.retired |= self.stop_by_ms.is_some_and(|by| by <= self.now.monotonic_ms);
         self.check_full_disk()?;
+        self.maintain_leases()?;
         self.execute_effects()?;
         if let Some(backend) = self.disk.backend() {
             let runs_ahead = self.zab.delivered() > self.zab.durable();
             backend.log().set_backlog(runs_ahead || !self.zab.is_serving());
+            backend.reader().keep_after(self.zab.log_needed_after());
         }
         self.check_read_only_mode();
         self.publish_status();
@@ -235,6 +243,7 @@ impl Driver {
         let stop = self.stop_by_ms.unwrap_or(u64::MAX);
         let read_only = self.read_only.next_due_ms(self.delivered());
         let zab = self.running.next_turn_ms(self.zab.deadline());
+        let zab = zab.min(self.lease_timer.next_due_ms());
         let disk = self.full_disk.next_due_ms();
         let proposal = match self.effects.append.ends.is_empty() {
             true => u64::MAX,
@@ -363,9 +372,17 @@ impl Driver {
                 Ok(())
             }
             LinkEvent::Lost { peer, .. } => self.step(zab::Event::LinkDown(peer)),
+            LinkEvent::Message { peer, payload }
+                if let Some(message) = LeaseMessage::decode(&payload) =>
+            {
+                self.on_lease_message(Route::Election(peer), message)
+            }
             LinkEvent::Message { peer, payload } => match codec::decode(&payload) {
                 Ok(notification) if !self.admits(peer, &notification)? => Ok(()),
                 Ok(notification) => {
+                    if notification == zab::Notification::heartbeat() {
+                        self.note_heartbeat(peer);
+                    }
                     self.learn_leader_address(peer, &notification);
                     self.learn_own_host(&notification);
                     self.step(zab::Event::Notification { from: peer, notification })
@@ -382,7 +399,9 @@ impl Driver {
     fn on_port_event(&mut self, event: PortEvent) -> CoreResult {
         match event {
             PortEvent::Connected { connection, peer, outgoing } => {
-                self.connections.insert(connection, QuorumConnection { peer, outgoing });
+                let round_trips = RoundTrips::new(self.now.monotonic_ms);
+                self.connections
+                    .insert(connection, QuorumConnection { peer, outgoing, round_trips });
                 self.waiting.reached(peer);
                 if !outgoing && let Some(identity) = self.disk.identity().cloned() {
                     self.send_identity(connection, identity)?;
@@ -395,10 +414,9 @@ impl Driver {
                 self.waiting.not_reached(peer, reason);
                 self.step(zab::Event::ConnectFailed { peer })
             }
-            PortEvent::Disconnected { connection, .. } => {
-                if self.connections.remove(&connection).is_none() {
-                    return Ok(());
-                }
+            PortEvent::Disconnected { connection, reason } => {
+                let Some(lost) = self.connections.remove(&connection) else { return Ok(()) };
+                info!(peer = %lost.peer, %reason, "lost quorum connection");
                 self.forget_snapshot(connection);
                 self.step(zab::Event::Disconnected(PeerConnectionId(connection)))
             }
@@ -409,6 +427,9 @@ impl Driver {
             PortEvent::Message { connection, payload } => {
                 if !self.connections.contains_key(&connection) {
                     return Ok(());
+                }
+                if let Some(message) = LeaseMessage::decode(&payload) {
+                    return self.on_lease_message(Route::Quorum(connection), message);
                 }
                 match codec::decode_shared::<ReceivedMessage>(&payload.into()) {
                     Ok(message) => self.on_message(connection, message),
@@ -457,6 +478,7 @@ impl Driver {
 
     fn on_packet(&mut self, connection: u64, packet: zab::Packet) -> CoreResult {
         let id = PeerConnectionId(connection);
+        self.note_packet(connection, &packet);
         match &packet {
             zab::Packet::Snap { .. } => {
                 let incoming = self.incoming.take().filter(|one| one.connection == id);
@@ -485,7 +507,9 @@ impl Driver {
 
     /// Passes the sessions that were active on this learner to the protocol, for its next ping.
     fn collect_touched(&mut self) -> CoreResult {
-        self.replica.take_touched(&mut self.effects);
+        if !self.sends_reports() {
+            self.replica.take_touched(&mut self.effects);
+        }
         for event in std::mem::take(&mut self.effects.zab) {
             self.step(event)?;
         }
@@ -547,11 +571,21 @@ impl Driver {
 
     /// Closes a connection after a protocol violation.
     fn reject(&mut self, connection: u64, reason: &str) -> CoreResult {
-        let Some(closed) = self.connections.remove(&connection) else { return Ok(()) };
-        warn!(peer = %closed.peer, %reason, "closed quorum connection");
-        self.io.disconnect(connection);
-        self.forget_snapshot(connection);
+        if !self.connections.contains_key(&connection) {
+            return Ok(());
+        }
+        self.disconnect(connection, Some(reason));
         self.step(zab::Event::Disconnected(PeerConnectionId(connection)))
+    }
+
+    /// Closes a connection. It has no `reason` if the log shows a change of role instead.
+    fn disconnect(&mut self, connection: u64, reason: Option<&str>) {
+        if let (Some(closed), Some(reason)) = (self.connections.remove(&connection), reason) {
+            let unsent_bytes = self.io.unsent_bytes(connection);
+            warn!(peer = %closed.peer, %reason, unsent_bytes, "closed quorum connection");
+        }
+        self.forget_snapshot(connection);
+        self.io.disconnect(connection);
     }
 
     pub(super) fn forget_snapshot(&mut self, connection: u64) {
@@ -625,7 +659,7 @@ impl Driver {
         let sends = self.effects.wake.len() <= DIRECT_SENDS_MAX && metrics.outstanding() == 0;
         for connection in self.effects.wake.drain(..) {
             match sends {
-                true => connection.send(metrics),
+                true => self.shared.send_output(&connection),
                 false => connection.wake(),
             }
         }

@@ -1,9 +1,9 @@
-//! Messages between a learner and the leader: the protocol's packets, the ensemble's identity and
-//! the blocks of snapshots. No I/O.
+//! Messages between a learner and the leader: the protocol's packets, the ensemble's identity, the
+//! blocks of snapshots, and the renewal of sessions. No I/O.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use znodefs::Zxid;
+use znodefs::{Epoch, SessionId, Zxid};
 use znodefs_core::codec::{self, CodecError};
 use znodefs_core::session_id::PasswordKey;
 use znodefs_core::zab::Packet;
@@ -54,10 +54,61 @@ pub(super) fn encode(message: &SentMessage<'_>) -> Result<Vec<u8>, CodecError> {
     Ok(bytes)
 }
 
+/// The first byte of a [`LeaseMessage`], with which no [`Message`] or election notification begins.
+const LEASE_TAG: u8 = 0xf0;
+
+/// The packet with which a leader says that it answers [`Report`]s. It looks like the rejection of a
+/// session that no client has, which versions up to 0.6 ignore.
+pub(super) const ANSWERS_REPORTS: Packet =
+    Packet::Revalidate { session_id: SessionId(0), timeout_ms: 1, valid: Some(false) };
+
+/// A message that may travel on the quorum connection or on the election link. Times are
+/// milliseconds of the monotonic clock of the member that has first sent them.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum LeaseMessage {
+    Report(Report),
+    Renewal(Renewal),
+}
+
+/// From a learner: it still follows, and has heard from the clients of these sessions.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Report {
+    pub epoch: Epoch,
+    pub sent_ms: u64,
+    /// The `sent_ms` of the newest [`Renewal`] that the learner has received, or 0.
+    pub renewal_ms: u64,
+    /// Sessions with their timeouts in milliseconds.
+    pub sessions: Vec<(SessionId, i32)>,
+}
+
+/// From the leader: it has renewed the sessions of a report.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Renewal {
+    pub epoch: Epoch,
+    pub sent_ms: u64,
+    /// The `sent_ms` of that [`Report`].
+    pub report_ms: u64,
+    /// How long ago a quorum last followed the leader.
+    pub quorum_age_ms: u64,
+    /// The sessions of the report that are not open, in ascending order.
+    pub ended: Vec<SessionId>,
+}
+
+impl LeaseMessage {
+    pub(super) fn encode(&self) -> Result<Vec<u8>, CodecError> {
+        let mut bytes = vec![LEASE_TAG];
+        codec::encode_into(self, &mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// Returns `None` for another kind of message.
+    pub(super) fn decode(payload: &[u8]) -> Option<Result<LeaseMessage, CodecError>> {
+        payload.strip_prefix(&[LEASE_TAG]).map(codec::decode)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use znodefs::Epoch;
-
     use super::*;
 
     #[test]
@@ -74,10 +125,25 @@ mod tests {
         assert!(matches!(read, Message::SnapshotBlock(read) if read == block));
     }
 
+    /// Members of different releases exchange them.
+    #[test]
+    fn lease_messages_keep_their_encoding_and_differ_from_all_others() {
+        let (epoch, sent_ms, id) = (Epoch(7), 8, SessionId(2));
+        let report = Report { epoch, sent_ms, renewal_ms: 9, sessions: vec![(id, 5)] };
+        let renewal = Renewal { epoch, sent_ms, report_ms: 9, quorum_age_ms: 3, ended: vec![id] };
+        for (message, bytes) in [
+            (LeaseMessage::Report(report), [0xf0, 0, 7, 8, 9, 1, 4, 10]),
+            (LeaseMessage::Renewal(renewal), [0xf0, 1, 7, 8, 9, 3, 1, 4]),
+        ] {
+            assert_eq!(message.encode().unwrap(), bytes);
+            assert_eq!(LeaseMessage::decode(&bytes).unwrap().unwrap(), message);
+        }
+        assert!(messages().iter().all(|other| LeaseMessage::decode(other).is_none()));
+    }
+
     /// Returns an example of every kind of message.
     fn messages() -> Vec<Vec<u8>> {
         use std::sync::Arc;
-        use znodefs::SessionId;
         use znodefs_core::zab::{Ack, DataState, LearnerInfo, LogEntry, ServerId};
         let zxid = Zxid::new(Epoch(7), 3);
         let entries: Arc<[LogEntry]> =

@@ -107,6 +107,8 @@ pub struct ClientConnection {
     /// The monotonic time in milliseconds of the last out-of-order ping reply, or else of the
     /// connection's start.
     kept_alive_at_ms: u64,
+    /// The length of the incomplete request at the end of the input, at the last look.
+    incomplete_length: usize,
     /// The monotonic time in milliseconds until which the next request is delayed, because it is a
     /// superuser login after failed ones.
     held_until_ms: Option<u64>,
@@ -147,6 +149,7 @@ impl ClientConnection {
             batch: VecDeque::new(),
             received_us: 0,
             overdue_at_ms: 0,
+            incomplete_length: 0,
             held_until_ms: None,
             needs_room: None,
             listing: None,
@@ -329,7 +332,11 @@ impl ClientConnection {
         if !self.batch.is_empty() {
             self.connection.last_heard.set(self.received_us / 1000);
             self.note_received(self.batch.len(), available - self.input.len());
+        } else if self.input.len() > self.incomplete_length {
+            // On a slow link, the client's pings wait after a long request.
+            self.connection.last_heard.set(self.received_us / 1000);
         }
+        self.incomplete_length = if self.batch.len() < BATCH_MAX { self.input.len() } else { 0 };
         if self.input.is_empty() && self.input.capacity() > IDLE_INPUT_MAX {
             self.input = BytesMut::new();
         }
@@ -489,7 +496,7 @@ impl ClientConnection {
     }
 
     pub(super) fn take_output(&mut self, outbox: &mut Outbox) {
-        if self.output.is_empty() {
+        if self.output.is_empty() && !self.shared.awaits_renewal(&self.connection, outbox) {
             let sent = outbox.take_output(&mut self.output);
             self.shared.metrics.add_sent(&sent);
         }
@@ -595,6 +602,7 @@ pub fn forget(shared: &SharedState, connection: &Arc<Connection>) {
     connection.outbox().discard();
     while remove_watches(shared, connection) {}
     shared.connections.remove(connection);
+    shared.leases.forget(connection.id);
     let connection = Arc::clone(connection);
     shared.mailbox.push(CoreEvent::Disconnected { connection });
 }

@@ -36,7 +36,7 @@ const LINGER: Duration = Duration::from_secs(2);
 const LINGER_AT_STOP: Duration = Duration::from_millis(50);
 /// The period in which a client must read some of its data, or its connection is closed.
 const READ_PERIOD: Duration = Duration::from_secs(10);
-/// The amount that the client must read in this period if more is unsent.
+/// The amount that the client must read in this period if more is unsent and buffer memory is scarce.
 const READ_BYTES_MIN: u64 = 1 << 20;
 /// How often the session of a client is renewed while it waits for buffer memory or for the disks,
 /// and its pings are not read.
@@ -268,6 +268,9 @@ impl ConnectionTask {
             ready = ready => {
                 if ready?.is_readable() && reads {
                     self.read_input()?;
+                } else if !reads && !self.client.connection.outbox().is_held() {
+                    // The client takes its replies, and its pings are not read meanwhile.
+                    self.client.connection.last_heard.set(self.client.shared.clock.monotonic_ms());
                 }
             }
             () = self.client.connection.woken() => {}
@@ -282,8 +285,9 @@ impl ConnectionTask {
         match self.full_since.filter(|_| is_full) {
             None => self.full_since = is_full.then(|| (Instant::now(), sent)),
             Some((since, before)) if since.elapsed() >= READ_PERIOD => {
-                let min =
-                    if self.client.unsent_bytes() > READ_BYTES_MIN { READ_BYTES_MIN } else { 1 };
+                let holds_memory = self.client.unsent_bytes() > READ_BYTES_MIN
+                    && self.client.shared.limits.buffers.is_scarce();
+                let min = if holds_memory { READ_BYTES_MIN } else { 1 };
                 if sent - before < min {
                     return Err(CloseReason::SlowClient("unread replies"));
                 }

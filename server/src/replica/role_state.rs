@@ -24,6 +24,7 @@ use znodefs_core::{codec, zab};
 use super::forwarded_request::{ForwardedIdentities, ForwardedRequest};
 use super::sessions::NO_SESSION;
 use super::sessions::moves::MOVE;
+use super::sessions::renewals::Reported;
 use super::submitted::{Origin, ReadyReply, Submission, SubmittedRequests, SyncFor, WaitingClient};
 use super::{Effects, Replica};
 use crate::error::FatalError;
@@ -78,6 +79,10 @@ pub(super) struct RoleState {
     released: Vec<Arc<Connection>>,
     /// When active sessions were last reported to the leader.
     touches_sent_ms: u64,
+    /// Learner: the sessions that wait for a renewal; `None` if the leader answers no reports.
+    pub reported: Option<Reported>,
+    /// Clients that may still wait for the reply to their connect request, with session and timeout.
+    pub connecting: Vec<(Arc<Connection>, SessionId, i32)>,
 }
 
 /// The question of a learner whether a session is open.
@@ -196,6 +201,8 @@ impl Replica {
         if let Some(audit) = &mut self.audit {
             audit.abandon(is_kept);
         }
+        role_state.reported = None;
+        role_state.connecting.clear();
         role_state.identities.clear();
         role_state.revalidations.clear();
         role_state.reattaching.clear();
@@ -235,6 +242,8 @@ impl Replica {
         self.local.resume(&self.database.tree.read(), self.now.monotonic_ms);
         // The end of a session is a transaction too.
         self.sessions.reopen_all(self.now.monotonic_ms);
+        self.begin_leases(false);
+        effects.wake.extend(self.by_session.values().cloned());
         let (answered, without_session) = self.role_state.submitted.refuse_all();
         for connection in without_session {
             connection.close();

@@ -1,6 +1,7 @@
 //! Creating, resuming, expiring and closing sessions.
 
 pub(super) mod moves;
+pub(super) mod renewals;
 mod syncs;
 
 use std::sync::Arc;
@@ -85,6 +86,7 @@ impl Replica {
         let min = self.config.session_timeout_min.as_millis() as i64;
         let max = self.config.session_timeout_max.as_millis() as i64;
         let timeout_ms = i64::from(request.timeout_ms).clamp(min, max.max(min)) as u64;
+        self.begin_lease(&connection);
         if self.is_read_only() {
             self.connect_read_only(connection, timeout_ms, request, effects);
         } else if request.session_id == SessionId(0) {
@@ -154,6 +156,7 @@ impl Replica {
         }
         let session_id = self.new_session_id();
         self.session_addresses.add(session_id, address);
+        self.renew_while_connecting(&connection, session_id, timeout_ms);
         let (database, id) = (Arc::clone(&self.database), connection.id);
         let waiting =
             WaitingClient::ForSession(NewClient { connection, session_id, timeout_ms, read_only });
@@ -198,6 +201,9 @@ impl Replica {
             && self.attach_local_session(&connection, session_id, timeout_ms, read_only, effects)
         {
             return;
+        }
+        if known {
+            self.renew_while_connecting(&connection, session_id, timeout_ms);
         }
         if known && self.role_state.logs_moves {
             let client = NewClient { connection, session_id, timeout_ms, read_only };
@@ -264,6 +270,7 @@ impl Replica {
         }
         self.by_connection.insert(connection.id, Arc::clone(connection));
         self.note_key(session_id, connection);
+        self.end_lease_if_expired(session_id);
         let is_read_only = self.is_read_only();
         let mut outbox = connection.outbox();
         if outbox.phase != Phase::Connecting {
@@ -362,6 +369,7 @@ impl Replica {
             && let Some(session_id) = self.sessions.next_expired()
         {
             info!(session = %session_id, "session expired");
+            self.end_lease_if_expired(session_id);
             deleted += 100 + tree.ephemerals_length(session_id);
             let wall_ms = self.now.wall_ms;
             let prepared = self.prepare(|processor| {

@@ -41,7 +41,7 @@ pub(crate) async fn run(shared: Arc<SharedState>) {
         queue.take(&mut batches);
         for (index, connection) in batches.drain(..).flatten().enumerate() {
             connection.outbox().is_in_fan_out = false;
-            connection.send(&shared.metrics);
+            shared.send_output(&connection);
             if (index + 1) % SLICE == 0 {
                 tokio::task::yield_now().await;
             }

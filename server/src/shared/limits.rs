@@ -120,6 +120,11 @@ impl Buffers {
         AddressBuffers { free, units, all: Arc::clone(&self.free) }
     }
 
+    /// Returns whether at least half of the memory is in use.
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.free.available_permits() <= self.units as usize / 2
+    }
+
     pub fn used_bytes(&self) -> usize {
         (self.units as usize - self.free.available_permits()) * UNIT
     }

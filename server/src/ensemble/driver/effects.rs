@@ -42,10 +42,8 @@ impl Driver {
                 self.io.connect(peer);
                 Ok(())
             }
-            Effect::Disconnect(PeerConnectionId(connection)) => {
-                self.connections.remove(&connection);
-                self.forget_snapshot(connection);
-                self.io.disconnect(connection);
+            Effect::Disconnect(connection) => {
+                self.disconnect(connection.0, self.zab.disconnect_reason(connection));
                 Ok(())
             }
             Effect::Send { to, packet } => self.send(&to, packet),
@@ -167,6 +165,7 @@ impl Driver {
         }
         self.replica.start_serving(leads, epoch);
         self.replica.set_logs_moves(self.zab.keeps_clients());
+        self.begin_leases(leads)?;
         self.replica.confirm_held_clients(&mut self.effects);
         self.read_only.service_started();
         self.save_initial_configuration()?;
@@ -181,6 +180,7 @@ impl Driver {
         if matches!(packet, Packet::Diff { .. } | Packet::Trunc { .. }) {
             self.shared.metrics.learners_sent_log.add(to.len() as u64);
         }
+        self.before_sending(to, &packet)?;
         match packet {
             Packet::Proposal { entries } if payload_bytes(&entries) > ENTRY_BYTES_MAX => {
                 split(&entries)
@@ -194,7 +194,7 @@ impl Driver {
         }
     }
 
-    fn send_whole(&mut self, to: &[PeerConnectionId], packet: &Packet) -> CoreResult {
+    pub(super) fn send_whole(&mut self, to: &[PeerConnectionId], packet: &Packet) -> CoreResult {
         codec::encode_into(&Message::Packet(packet), &mut self.encoded)
             .map_err(|error| FatalError::Encode("a packet", error))?;
         for connection in to {

@@ -2,9 +2,11 @@
 //! Prometheus. Every value is counted; what has no counterpart here
 //! (`prep_processor_queue_size`, …) is left out.
 
+use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
 use znodefs::Zxid;
+use znodefs_core::zab::ServerId;
 
 use super::version;
 use crate::shared::SharedState;
@@ -25,6 +27,8 @@ enum MetricValue {
     /// Grows until `srst` resets it.
     Counter(u64),
     Gauge(String),
+    /// A gauge for each other member.
+    ByPeer(BTreeMap<ServerId, usize>),
     Text(String),
     Zxid(Zxid),
     Times(Summary, Histogram),
@@ -60,6 +64,9 @@ pub(crate) fn monitor(shared: &SharedState) -> String {
             MetricValue::Gauge(value) | MetricValue::Text(value) => {
                 line!(out, "zk_{name}\t{value}")
             }
+            MetricValue::ByPeer(values) => {
+                values.iter().for_each(|(peer, value)| line!(out, "zk_{name}_{peer}\t{value}"));
+            }
             MetricValue::Zxid(zxid) => line!(out, "zk_{name}\t{zxid}"),
             MetricValue::Times(summary, _) => put_statistics(&mut out, &name, &summary),
         }
@@ -80,6 +87,11 @@ pub(crate) fn prometheus(shared: &SharedState) -> String {
         match value {
             MetricValue::Counter(value) => line!(out, "{name} {value}"),
             MetricValue::Gauge(value) => line!(out, "{name} {value}"),
+            MetricValue::ByPeer(values) => {
+                for (peer, value) in values {
+                    line!(out, "{name}{{peer=\"{peer}\"}} {value}");
+                }
+            }
             MetricValue::Text(value) => line!(out, "{name}{{value=\"{}\"}} 1", escaped(&value)),
             MetricValue::Zxid(zxid) => line!(out, "{name} {}", zxid.0),
             MetricValue::Times(summary, histogram) => {
@@ -312,6 +324,8 @@ fn add_member(shared: &SharedState, status: &ReplicaStatus, all: &mut MetricList
         "1 after leaving the ensemble because the disk does not respond or is too slow",
     );
     all.gauge("quorum_size", status.voters, "Voters of the ensemble");
+    let backlogs = MetricValue::ByPeer(shared.backlogs.lock().clone());
+    all.add("backlog_bytes", backlogs, "Bytes that wait to be sent to the leader or a learner");
     all.gauge("current_epoch", status.epoch.0, "Current epoch");
     all.counter("looking_count", shared.metrics.elections.get(), "Elections joined");
     if let Some(leader) = status.leader {

@@ -1,5 +1,6 @@
-//! Answers pings out of order while a client's requests wait for a slow disk. The client would
-//! otherwise time out and reconnect. Clients recognize ping replies by their xid, in any order.
+//! Answers pings out of order while a client's requests wait for a slow disk or a slow link. The
+//! client would otherwise time out and reconnect. Clients recognize ping replies by their xid, in
+//! any order.
 
 use std::ops::Range;
 
@@ -39,11 +40,17 @@ impl ClientConnection {
         !outbox.takes_requests() && self.input.len() < LOOKAHEAD_MAX && self.is_stalled(outbox)
     }
 
-    /// Queues an unsolicited ping reply if a stalled client has received nothing for a third of its
-    /// session timeout, and returns whether it did. The Java client pings only while it is idle.
+    /// Returns whether a request is arriving, and no earlier one waits for its reply.
+    fn is_receiving(&self, outbox: &Outbox) -> bool {
+        self.incomplete_length > 0 && outbox.pending.is_empty() && outbox.takes_requests()
+    }
+
+    /// Queues an unsolicited ping reply if a client has received nothing for a third of its session
+    /// timeout, and returns whether it did. Its pings may wait after a long request, and the Java
+    /// client pings only while it is idle.
     pub(in crate::net) fn keep_alive(&mut self) -> bool {
         let mut outbox = self.connection.outbox();
-        if !self.is_stalled(&outbox) {
+        if !self.is_stalled(&outbox) && !self.is_receiving(&outbox) {
             return false;
         }
         let (now_ms, zxid) = (self.shared.clock.monotonic_ms(), outbox.stats.last_zxid);

@@ -127,7 +127,10 @@ impl Replica {
         server: u8,
         timeout_ms: i32,
     ) -> bool {
-        let last_heard = LastHeard::at(self.now.monotonic_ms);
+        // A connection to this replica is served until the move is applied, and so still counts.
+        let former = self.by_session.get(&session_id);
+        let last_heard = former.map_or_else(LastHeard::default, |it| it.last_heard.clone());
+        last_heard.set(self.now.monotonic_ms);
         self.processor.set_session_owner(tree, session_id, SessionOwner(u64::from(server)))
             && self.sessions.attach(session_id, last_heard, timeout_ms.max(0) as u64)
     }
