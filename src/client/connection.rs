@@ -20,9 +20,9 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep};
 
 pub(crate) use self::dialer::Attempts;
-use self::dialer::{CandidateAddress, Dialed, Dialer, describe};
+use self::dialer::{Dialed, Dialer, describe};
 use self::host_list::HostList;
-use self::lag_search::LagSearch;
+use self::lag_search::{Better, LagSearch};
 use super::client_request::RequestBatch;
 use super::delivery::{Delivery, FilterNews, SessionState, Sink};
 use super::error::Error;
@@ -357,8 +357,12 @@ impl ConnectionDriver {
                     dialer.hosts().prefer(index);
                     return "switching to a server with a quorum".into();
                 }
-                better = found(&mut self.search) => self.move_to(better, dialer),
+                better = found(&mut self.search) => {
+                    self.session.note_unacknowledged(stream.unacknowledged_bytes(), self.now());
+                    self.move_to(better, dialer)
+                }
                 () = &mut timer => {
+                    self.session.note_unacknowledged(stream.unacknowledged_bytes(), self.now());
                     self.session.tick(self.start.elapsed(), &mut self.handler)
                 }
             };
@@ -386,9 +390,17 @@ impl ConnectionDriver {
         None
     }
 
-    /// Returns the reason to drop the connection, unless a write would fail because of it.
-    fn move_to(&mut self, better: CandidateAddress, dialer: &mut Dialer) -> Result<(), String> {
+    /// Returns the reason to drop the connection, unless a write would fail because of it, or the
+    /// link is only slow.
+    fn move_to(&mut self, better: Better, dialer: &mut Dialer) -> Result<(), String> {
+        let Better { address: better, is_own_silent } = better;
         let waiting_since = self.search.take().map_or(self.now(), |search| search.waiting_since);
+        let step = lag_search::step(self.session.timeout());
+        // The question may have waited after the data that the server is sending.
+        let is_sending = is_own_silent && self.now() < self.session.last_received() + step / 2;
+        if is_sending || self.session.waiting_since() != Some(waiting_since) {
+            return Ok(());
+        }
         if !self.shared.abandons_writes.load(Ordering::Relaxed) && !self.session.can_retry_all() {
             return Ok(());
         }
@@ -433,7 +445,7 @@ impl ConnectionDriver {
 }
 
 /// Waits for the result of a search; without one, forever.
-async fn found(search: &mut Option<LagSearch>) -> CandidateAddress {
+async fn found(search: &mut Option<LagSearch>) -> Better {
     match search {
         Some(search) => search.found.as_mut().await,
         None => std::future::pending().await,

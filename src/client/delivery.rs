@@ -74,8 +74,8 @@ pub enum SessionState {
     Connecting,
     /// Connected to a server.
     Connected,
-    /// The connection is lost, but the session may still exist. Events missed in this state are
-    /// delivered after reconnection, except those of persistent watches.
+    /// The connection is lost or silent, but the session may still exist. Events missed in this state
+    /// are delivered after reconnection, except those of persistent watches.
     Suspended,
     /// The servers ended the session and deleted its ephemeral znodes and watches. Final, unless
     /// [`ClientOptions::renew_session`](super::ClientOptions::renew_session) is set.

@@ -6,6 +6,7 @@
 //! created. The folder has the parts of the state machine; `connection` drives it.
 
 mod packet;
+mod progress;
 mod sasl_login;
 mod watch_registry;
 
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use self::progress::Upload;
 use self::sasl_login::SaslLogin;
 use self::watch_registry::{SetWatchesKind, WatchRegistry};
 use super::client_request::{ClientRequest, RequestBatch};
@@ -142,8 +144,13 @@ pub(super) struct ClientSession<T> {
     last_sent: Duration,
     last_received: Duration,
     last_ping: Duration,
-    /// Since when the server has had requests without answering one.
+    /// Since when the server has had requests, and no request or reply has advanced.
     waiting_since: Duration,
+    upload: Option<Upload>,
+    /// When a request was last seen to advance on its way to the server.
+    last_progress: Duration,
+    /// The server has been silent for too long, and only an upload keeps the connection.
+    is_suspended: bool,
     disconnected_since: Duration,
     last_failure: String,
     closing_deadline: Option<Duration>,
@@ -178,6 +185,9 @@ impl<T> ClientSession<T> {
             last_received: Duration::ZERO,
             last_ping: Duration::ZERO,
             waiting_since: Duration::ZERO,
+            upload: None,
+            last_progress: Duration::ZERO,
+            is_suspended: false,
             disconnected_since: Duration::ZERO,
             last_failure: "no connection attempt has finished yet".into(),
             closing_deadline: None,
@@ -225,7 +235,7 @@ impl<T> ClientSession<T> {
         matches!(self.phase, SessionPhase::Attached)
     }
 
-    /// Returns since when the server has had requests without answering one.
+    /// Returns since when the server has had requests, and no request or reply has advanced.
     pub(crate) fn waiting_since(&self) -> Option<Duration> {
         (!self.in_flight.is_empty()).then_some(self.waiting_since)
     }
@@ -319,6 +329,9 @@ impl<T> ClientSession<T> {
         handler: &mut impl SessionHandler<T>,
     ) -> Result<(), String> {
         self.last_received = now;
+        if std::mem::take(&mut self.is_suspended) {
+            handler.deliver(Delivery::State(SessionState::Connected));
+        }
         loop {
             if self.skipping > 0 {
                 let skipped = self.skipping.min(input.len());
@@ -347,6 +360,9 @@ impl<T> ClientSession<T> {
                     }
                     let frame = take_frame(input, self.config.reply_length_max);
                     let Some(frame) = frame.map_err(|error| error.to_string())? else {
+                        if self.is_receiving_reply(input) {
+                            self.waiting_since = now;
+                        }
                         return Ok(());
                     };
                     let unanswered = self.in_flight.len();
@@ -519,6 +535,8 @@ impl<T> ClientSession<T> {
         self.last_failure = reason.to_string();
         self.outgoing.clear();
         self.skipping = 0;
+        self.upload = None;
+        let was_suspended = std::mem::take(&mut self.is_suspended);
         if let SessionPhase::Over(_) = self.phase {
             return;
         }
@@ -533,7 +551,9 @@ impl<T> ClientSession<T> {
             if self.watches.filter.is_some() {
                 handler.note_filter(FilterNews::IsFiltered(true));
             }
-            handler.deliver(Delivery::State(SessionState::Suspended));
+            if !was_suspended {
+                handler.deliver(Delivery::State(SessionState::Suspended));
+            }
             self.requeue_in_flight(reason, handler);
         }
         self.fail_unsent_after_timeout(now, handler);
@@ -591,8 +611,9 @@ impl<T> ClientSession<T> {
     fn connection_loss(&self, request: &ClientRequest<T>, reason: &str) -> Error {
         let path = request.path(&self.config.chroot);
         let length = request.frame.len().saturating_sub(4);
-        let reason = match length > FRAME_LENGTH_MAX_DEFAULT {
-            // Servers close the connection on a request above their limit.
+        // Servers close the connection as soon as they read a length above their limit.
+        let is_prompt = self.disconnected_since < self.last_received + self.timeout / 2;
+        let reason = match length > FRAME_LENGTH_MAX_DEFAULT && is_prompt {
             true => {
                 format!("{reason}; the {length}-byte request may exceed its jute.maxbuffer")
             }
@@ -632,7 +653,10 @@ impl<T> ClientSession<T> {
             SessionPhase::Over(_) => return None,
             SessionPhase::Handshaking { started, timeout }
             | SessionPhase::LoggingIn { started, timeout, .. } => Some(started + timeout),
-            SessionPhase::Attached => Some(self.ping_at().min(self.dead_at())),
+            SessionPhase::Attached => {
+                let silent_at = if self.is_suspended { self.dead_at() } else { self.silent_at() };
+                Some(self.ping_at().min(silent_at))
+            }
             SessionPhase::Disconnected => None,
         };
         let has_unsent = !self.is_attached() && !self.unsent.is_empty();
@@ -646,8 +670,14 @@ impl<T> ClientSession<T> {
         self.last_sent.min(self.last_received.max(self.last_ping)) + self.timeout / 3
     }
 
-    fn dead_at(&self) -> Duration {
+    /// Returns when the session is in doubt, since the server has been silent.
+    fn silent_at(&self) -> Duration {
         self.last_received + self.timeout * 2 / 3
+    }
+
+    /// Returns when to give the connection up.
+    fn dead_at(&self) -> Duration {
+        self.silent_at().max(self.last_progress + self.timeout * 2 / 3)
     }
 
     /// Handles expired deadlines and sends pings. On an error, the caller must drop the connection.
@@ -675,6 +705,9 @@ impl<T> ClientSession<T> {
                 return Err(format!("no data received for {seconds:.1} s"));
             }
             SessionPhase::Attached => {
+                if self.silent_at() <= now && !std::mem::replace(&mut self.is_suspended, true) {
+                    handler.deliver(Delivery::State(SessionState::Suspended));
+                }
                 if self.ping_at() <= now {
                     let mut out = BytesMut::new();
                     put_request(&mut out, xid::PING, &Request::Ping);
@@ -697,6 +730,7 @@ impl<T> ClientSession<T> {
     ) {
         let was_over = self.final_error().is_some();
         self.phase = SessionPhase::Over(error.clone());
+        self.is_suspended = false;
         if was_over {
             return;
         }

@@ -27,7 +27,14 @@ const STEPS_PER_TIMEOUT: u32 = 8;
 pub(super) struct LagSearch {
     /// The beginning of the wait that it belongs to.
     pub waiting_since: Duration,
-    pub found: Pin<Box<dyn Future<Output = CandidateAddress> + Send>>,
+    pub found: Pin<Box<dyn Future<Output = Better> + Send>>,
+}
+
+/// The result of a search.
+pub(super) struct Better {
+    pub address: CandidateAddress,
+    /// Whether the client's own server has not answered, rather than shown that it lags.
+    pub is_own_silent: bool,
 }
 
 /// Returns how long requests wait before a search begins.
@@ -41,7 +48,7 @@ pub(super) async fn find(
     own: (String, SocketAddr),
     tls: Option<ClientTls>,
     step: Duration,
-) -> CandidateAddress {
+) -> Better {
     let (own_host, own_address) = own;
     loop {
         let end = Instant::now() + step;
@@ -49,9 +56,10 @@ pub(super) async fn find(
         sleep_until(end).await;
         let Some(newest) = others.iter().map(|(zxid, _)| *zxid).max() else { continue };
         let own = timeout(step / 2, last_zxid(&own_host, own_address, tls.as_ref())).await;
+        let is_own_silent = own.is_err();
         let lags = own.ok().flatten().is_none_or(|own| own < newest);
-        if lags && let Some((_, best)) = others.into_iter().find(|(zxid, _)| *zxid == newest) {
-            return best;
+        if lags && let Some((_, address)) = others.into_iter().find(|(zxid, _)| *zxid == newest) {
+            return Better { address, is_own_silent };
         }
     }
 }
@@ -138,7 +146,7 @@ mod tests {
     async fn search(own: SocketAddr, others: &[SocketAddr], step: Duration) -> SocketAddr {
         let host = own.ip().to_string();
         let servers = others.iter().chain([&own]).map(|one| (host.clone(), one.port())).collect();
-        find(servers, (host, own), None, step).await.address
+        find(servers, (host, own), None, step).await.address.address
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 mod login;
+mod progress;
 
 use super::*;
 use crate::acl::Acl;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{BufMut, BytesMut};
+use nix::libc;
 use nix::sys::socket::{Shutdown, shutdown};
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf, Ready};
@@ -102,6 +103,15 @@ impl Transport {
                 _ => {}
             }
         }
+    }
+
+    /// Returns the number of written bytes that the peer's machine has not acknowledged yet, or 0 if
+    /// the system does not tell.
+    pub(crate) fn unacknowledged_bytes(&self) -> usize {
+        let mut count: libc::c_int = 0;
+        // SAFETY: TIOCOUTQ writes one `int`, and the descriptor is open.
+        unsafe { libc::ioctl(self.tcp.as_raw_fd(), libc::TIOCOUTQ, &raw mut count) };
+        usize::try_from(count).unwrap_or(0)
     }
 
     /// Returns whether the connection uses TLS.

@@ -1,0 +1,51 @@
+//! Recognizes a request or a reply that is still crossing a slow link, as part of [`ClientSession`].
+//! Such progress keeps the connection. It does not show that the session lives. No I/O.
+
+use std::time::Duration;
+
+use super::ClientSession;
+
+/// The transmission of the oldest request without a reply.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Upload {
+    xid: i32,
+    /// The bytes up to its end that the server's machine had not acknowledged at the last look.
+    remaining: usize,
+}
+
+impl<T> ClientSession<T> {
+    /// Looks at the progress of the oldest request. `in_socket` is the number of bytes that were
+    /// written to the socket and are not acknowledged yet.
+    ///
+    /// Later requests and pings do not count: the kernel of a hanging server acknowledges them too.
+    pub(crate) fn note_unacknowledged(&mut self, in_socket: usize, now: Duration) {
+        let mut requests = self.in_flight.iter();
+        let Some(oldest) = requests.next() else { return };
+        let later: usize = requests.map(|request| request.frame.len()).sum();
+        let unwritten: usize = self.outgoing.iter().map(|bytes| bytes.len()).sum();
+        let remaining = (unwritten + in_socket).saturating_sub(later);
+        let before = self.upload.replace(Upload { xid: oldest.xid, remaining });
+        let has_advanced = match before.filter(|before| before.xid == oldest.xid) {
+            Some(before) if before.remaining == 0 => {
+                self.upload = Some(before);
+                false
+            }
+            Some(before) => remaining < before.remaining,
+            None => 0 < remaining && remaining < oldest.frame.len(),
+        };
+        if has_advanced {
+            (self.last_progress, self.waiting_since) = (now, now);
+        }
+    }
+
+    /// Returns whether `incomplete`, the rest of the input, begins the reply to the oldest request.
+    pub(super) fn is_receiving_reply(&self, incomplete: &[u8]) -> bool {
+        let xid = self.in_flight.front().map(|request| request.xid.to_be_bytes());
+        self.skipping > 0 || xid.is_some_and(|xid| incomplete.get(4..8) == Some(&xid))
+    }
+
+    /// Returns when the server last sent anything.
+    pub(crate) fn last_received(&self) -> Duration {
+        self.last_received
+    }
+}

@@ -1,0 +1,64 @@
+//! Long requests and replies on a slow link. The session's timeout is 6 s.
+
+use super::*;
+
+/// Returns a session that has written a request of about 10,000 bytes, and that request's number.
+fn uploading() -> (Harness, u32) {
+    let mut harness = Harness::connected();
+    let data = Some(vec![0; 10_000].into());
+    let number = harness.submit(&Request::SetData { path: "/a", data, version: -1 });
+    harness.recorder.stream.clear();
+    (harness, number)
+}
+
+/// Lets a second pass, after which the socket has this many unacknowledged bytes.
+fn look(harness: &mut Harness, in_socket: usize) -> Result<(), String> {
+    harness.sent_bytes();
+    harness.now += SECOND;
+    harness.session.note_unacknowledged(in_socket, harness.now);
+    harness.session.tick(harness.now, &mut harness.recorder)
+}
+
+#[test]
+fn an_upload_keeps_the_connection_but_only_a_reply_confirms_the_session() {
+    let (mut harness, number) = uploading();
+    for second in 1..=10 {
+        look(&mut harness, 10_000 - 1_000 * second).unwrap();
+        assert_eq!(harness.session.waiting_since(), Some(harness.now));
+        assert_eq!(harness.recorder.stream.len(), usize::from(second >= 4), "{second}");
+    }
+    harness.reply(number as i32, 1, 0, Response::Stat(Stat::default())).unwrap();
+    assert_eq!(harness.recorder.stream[..2], ["Suspended", "Connected"]);
+    assert!(harness.recorder.results[&number].is_ok());
+}
+
+#[test]
+fn an_upload_that_stops_loses_the_connection() {
+    let (mut harness, _) = uploading();
+    (0..4).for_each(|_| look(&mut harness, 5_000).unwrap());
+    let reason = look(&mut harness, 5_000).unwrap_err();
+    assert!(reason.contains("no data received"), "{reason}");
+    harness.lose_connection();
+    assert_eq!(harness.recorder.stream, ["Suspended"]);
+}
+
+#[test]
+fn bytes_that_only_the_kernel_of_a_hanging_server_takes_are_no_progress() {
+    let (mut harness, _) = uploading();
+    for in_socket in [0, 12, 0] {
+        look(&mut harness, in_socket).unwrap();
+    }
+    assert_eq!(harness.session.waiting_since(), Some(Duration::ZERO));
+    assert!(look(&mut harness, 0).is_err());
+}
+
+#[test]
+fn a_part_of_the_reply_is_progress_and_a_part_of_an_event_is_not() {
+    for (is_reply, since) in [(true, SECOND), (false, Duration::ZERO)] {
+        let (mut harness, number) = uploading();
+        let xid = if is_reply { number as i32 } else { xid::NOTIFICATION };
+        let mut input = BytesMut::from([500, xid].map(i32::to_be_bytes).as_flattened());
+        harness.session.receive(&mut input, SECOND, &mut harness.recorder).unwrap();
+        assert_eq!(harness.session.waiting_since(), Some(since));
+    }
+}
