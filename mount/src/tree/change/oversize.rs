@@ -1,6 +1,9 @@
 //! Finds out whether a change is longer than the servers accept. A server closes the connection
 //! without an answer if a request exceeds its `jute.maxbuffer`, and the protocol does not tell that
 //! limit. Such a change looks like one whose reply was lost, and would be retried for ever.
+//!
+//! A server does so as soon as it has read the length. A connection that ends later says nothing
+//! about the limit: on a slow link, the client or the server may have timed out.
 
 use std::future::ready;
 use std::time::Duration;
@@ -59,12 +62,16 @@ impl Tree {
         };
         let trial = trial(length - length_of(&trial(0)));
         for _ in 0..TRIALS {
+            let asked = self.now();
             let short = self.service.submit_absolute(&Request::Exists { path: "/", watch: false });
             if short.await.is_err_and(|error| error.code().is_none()) {
                 return false;
             }
+            let sent = self.now();
+            // The client gives a connection up after a quarter of the session timeout at the earliest.
+            let latest = sent + 2 * (sent - asked) + self.service.session_timeout() / 5;
             let reply = self.service.submit_absolute(&trial).await;
-            if !matches!(reply, Err(Error::ConnectionLoss { .. })) {
+            if !matches!(reply, Err(Error::ConnectionLoss { .. })) || self.now() > latest {
                 return false;
             }
         }
@@ -105,10 +112,14 @@ impl Tree {
             return Box::pin(ready(Err(too_large(operation, path, length))));
         }
         let tree = self.clone();
+        // After a later loss, a test request would only occupy a slow link once more.
+        let latest = self.now() + self.service.session_timeout() / 2;
         let pending = send();
         Box::pin(async move {
             match pending.await {
-                Err(Error::ConnectionLoss { .. }) if tree.is_too_long(&path, length).await => {
+                Err(Error::ConnectionLoss { .. })
+                    if tree.now() <= latest && tree.is_too_long(&path, length).await =>
+                {
                     Err(too_large(operation, path, length))
                 }
                 reply => reply,
