@@ -89,6 +89,7 @@ fn invariants_hold_while_members_fail_more_often_than_clients_write() {
         total.reconfigurations,
         total.slow_syncs,
         total.slow_links,
+        total.full_links,
         total.busy_cores,
         total.pauses_of_all,
         total.partial_partitions,

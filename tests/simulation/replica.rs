@@ -16,6 +16,7 @@ pub mod membership;
 pub mod mutation;
 pub mod node;
 pub mod plan;
+mod queues;
 pub mod report;
 pub mod traffic;
 pub mod world;

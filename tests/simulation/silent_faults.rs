@@ -3,6 +3,7 @@
 
 use crate::network::Latency;
 use crate::replica::log::{Detail, Log};
+use crate::replica::mutation::Mutation;
 use crate::replica::plan::{Limits, Plan};
 use crate::replica::world::World;
 
@@ -13,12 +14,17 @@ const LASTING_US: u64 = 45_000_000;
 
 /// Starts an ensemble with clients, and returns it with its leader.
 fn start(seed: u64, voters: usize) -> (World, usize) {
+    start_with(seed, voters, |_| {})
+}
+
+fn start_with(seed: u64, voters: usize, change: impl FnOnce(&mut Plan)) -> (World, usize) {
     let mut plan = Plan::new(seed, None, Limits { faults: 0, clients: 2, ..Limits::NONE });
     (plan.voters, plan.observers, plan.joiners, plan.has_groups) = (voters, 0, 0, false);
     (plan.tick_ms, plan.init_limit, plan.sync_limit) = (3_000, 10, 5);
     (plan.peer_timeout_ms, plan.peer_timeout_nodes) = (1_000, u64::MAX);
     plan.latency = Latency { min_us: 50, max_us: 500, spike_one_in: 0 };
     (plan.loss_percent, plan.reconfiguration_percent, plan.read_only_nodes) = (0, 0, 0);
+    change(&mut plan);
     let mut world = World::new(plan, Log::new(Detail::Nothing));
     world.run_until(5_000_000 + seed * 37_000);
     let leader = world.leader().expect("some seconds are enough for an election");
@@ -148,6 +154,28 @@ fn members_that_are_paused_busy_or_behind_slow_links_keep_their_leader() {
         }
         assert_eq!(world.leader(), Some(leader));
     }
+}
+
+/// Returns the invariant that is violated while a member is behind a full link.
+fn violated_on_a_full_link(seed: u64, mutation: Option<Mutation>) -> Option<&'static str> {
+    let (mut world, leader) = start_with(seed, 3, |plan| {
+        (plan.clients, plan.client_mean_us, plan.mutation) = (5, 100_000, mutation);
+        (plan.tick_ms, plan.sync_limit) = (2_000, 2);
+    });
+    world.disturb(u64::MAX / 2);
+    world.fill_link((leader + seed as usize) % 3, LASTING_US);
+    world.run_until(world.agenda.now() + LASTING_US);
+    world.violation.map(|violation| violation.invariant)
+}
+
+#[test]
+fn a_full_link_ends_no_session_and_misleads_clients_only_without_leases() {
+    for seed in 0..3 {
+        assert_eq!(violated_on_a_full_link(seed, None), None, "seed {seed}");
+    }
+    let misled = Some("no client is told that its session lives while it expires");
+    let mut found = (0..12).map(|seed| violated_on_a_full_link(seed, Some(Mutation::NoLeases)));
+    assert!(found.any(|violated| violated == misled));
 }
 
 #[test]

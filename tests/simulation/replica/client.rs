@@ -78,6 +78,8 @@ pub struct Client {
     pub could_write_us: u64,
     /// It does nothing before this time.
     pub silent_until: u64,
+    /// It only pings before this time, like the holder of a lock.
+    pub idle_until: u64,
     /// Whether it has ended.
     pub gone: bool,
 }
@@ -98,6 +100,7 @@ impl Client {
             seen_alone: Zxid::ZERO,
             could_write_us: 0,
             silent_until: 0,
+            idle_until: 0,
             gone: false,
         }
     }
@@ -159,8 +162,8 @@ impl World {
         self.agenda.schedule_in(delay, Happening::Client { client });
         let leaves = matches!(self.phase, Phase::Leaving { .. } | Phase::Done);
         let state = &self.clients[client];
-        if leaves || state.gone || state.silent_until > self.agenda.now() || !state.is_established()
-        {
+        let rests = state.silent_until.max(state.idle_until) > self.agenda.now();
+        if leaves || state.gone || rests || !state.is_established() {
             return;
         }
         if self.is_alone(client) {
@@ -264,7 +267,10 @@ impl World {
     pub fn connect_client_to(&mut self, client: usize, node: usize) {
         let Some(number) = self.dial(client, node) else { return };
         let (now, floor) = (self.agenda.now(), self.invariants.requests.observed);
-        let timeout_ms = self.client_random.between(2, 22) * self.plan.tick_ms;
+        let any = self.client_random.between(2, 22);
+        // Like real programs, two of three clients always ask for the same.
+        let ticks = [any, 2 + self.plan.seed % 3, 2 + self.plan.seed % 19][client % 3];
+        let timeout_ms = ticks * self.plan.tick_ms;
         let (offer, read_only) = self.some_offer(client);
         let state = &mut self.clients[client];
         state.watches.reconnected();

@@ -5,16 +5,12 @@ use std::sync::atomic::Ordering;
 
 use znodefs::Zxid;
 use znodefs_core::zab::LogEntry;
-use znodefs_server::harness::{
-    CoreEvent, FatalError, LinkEvent, LogReading, MemberEvent, NextMessage, PortEvent,
-};
+use znodefs_server::harness::{CoreEvent, FatalError, LinkEvent, LogReading, MemberEvent};
 
 use super::invariants::violation;
 use super::member_io::{Action, Seen};
-use super::node::Stream;
 use super::plan::Plan;
 use super::world::{Happening, World};
-use crate::network::Wire;
 
 /// No log record is longer than its payload by more than this, in bytes.
 const RECORD_HEADER_MAX: usize = 64;
@@ -67,16 +63,12 @@ impl World {
                 let to = Plan::node(peer);
                 self.agenda.schedule_in(delay, Happening::Connect { from: node, life, to });
             }
-            Action::Send { connection, payload } => self.send(node, connection, payload),
-            Action::Disconnect(connection) => self.close(node, connection as usize),
+            Action::Send { payload, .. } if self.loses_message(&payload) => {}
+            Action::Send { connection, payload } => self.send(node, connection, &payload),
+            Action::Disconnect(connection) => self.disconnect(node, connection),
             Action::SendSnapshot(transfer) => {
                 self.counts.snapshots_sent += 1;
-                let connection = transfer.connection().0;
-                let transfer = transfer.with_block_length(self.plan.block_length);
-                if let Some(process) = self.process(node, life) {
-                    process.streams.insert(connection, Stream { transfer, behind: Vec::new() });
-                }
-                self.agenda.schedule_in(10, Happening::Stream { node, life, connection });
+                self.start_stream(node, transfer);
             }
             Action::ReadLog(reading) => {
                 self.counts.log_reads += 1;
@@ -102,6 +94,10 @@ impl World {
                 self.agenda.schedule_in(delay, Happening::Snapshot { node, life });
             }
         }
+    }
+
+    fn loses_message(&self, payload: &[u8]) -> bool {
+        self.plan.mutation.is_some_and(|mutation| mutation.loses_message(payload))
     }
 
     fn see(&mut self, node: usize, seen: Seen) {
@@ -258,6 +254,7 @@ impl World {
         let (now, disturbed_us) = (self.agenda.now(), self.disturbed_us);
         let delivered = self.invariants.deliver((node, epoch), zxids, now, disturbed_us);
         self.check(delivered);
+        self.check_sessions_on_full_link();
         let last = self.invariants.order.last();
         if last > before {
             // A leader counts its own disk without sending an acknowledgement.
@@ -385,35 +382,6 @@ impl World {
         self.poke(node);
     }
 
-    /// Sends the next block of a snapshot to a learner.
-    pub fn stream_steps(&mut self, node: usize, life: u32, connection: u64) {
-        let Some(process) = self.process(node, life) else { return };
-        let Some(stream) = process.streams.get_mut(&connection) else { return };
-        let piece = stream.transfer.next_message();
-        let open = match piece {
-            NextMessage::Message(payload) => {
-                let delay = self.random.between(10, 3_000);
-                self.agenda.schedule_in(delay, Happening::Stream { node, life, connection });
-                self.transmit(node, connection as usize, Wire::Message(payload))
-            }
-            NextMessage::Complete => {
-                let behind = process.streams.remove(&connection).map(|stream| stream.behind);
-                for payload in behind.unwrap_or_default() {
-                    self.transmit(node, connection as usize, Wire::Message(payload));
-                }
-                true
-            }
-            NextMessage::Failed => false,
-        };
-        if !open && let Some(process) = self.process(node, life) {
-            process.streams.remove(&connection);
-            self.close(node, connection as usize);
-            let reason = "its snapshot could not be completed".into();
-            self.tell(node, MemberEvent::Port(PortEvent::Disconnected { connection, reason }));
-        }
-        self.poke(node);
-    }
-
     /// Reads a part of the log for a learner.
     pub fn read_log(&mut self, node: usize, life: u32, reading: LogReading) {
         if self.process(node, life).is_some() {
@@ -432,17 +400,5 @@ impl World {
     /// Puts a link event into a member's mailbox.
     pub fn tell_of_link(&mut self, node: usize, event: LinkEvent) {
         self.tell(node, MemberEvent::Link(event));
-    }
-
-    /// Sends a message between members, after a snapshot in progress.
-    pub fn send(&mut self, node: usize, connection: u64, payload: Vec<u8>) {
-        let life = self.nodes[node].incarnation;
-        let Some(process) = self.process(node, life) else { return };
-        match process.streams.get_mut(&connection) {
-            Some(stream) => stream.behind.push(payload),
-            None => {
-                self.transmit(node, connection as usize, Wire::Message(payload));
-            }
-        }
     }
 }

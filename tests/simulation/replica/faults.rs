@@ -5,7 +5,8 @@ pub mod bad_disks;
 pub mod damage;
 pub mod elections;
 pub mod episodes;
-pub mod healing;
+pub mod full_link;
+mod healing;
 pub mod operator;
 pub mod slowness;
 
@@ -249,7 +250,7 @@ impl World {
         for (connection, side) in self.network.connections_of(leader, life) {
             let other = self.network.connection(connection).map(|one| one.end(side.other()).node);
             if side == Side::Leader && other.is_some_and(|other| other < self.nodes.len()) {
-                self.send(leader, connection as u64, bytes.clone());
+                self.send(leader, connection as u64, &bytes);
             }
         }
     }

@@ -6,7 +6,8 @@ use bytes::{Bytes, BytesMut};
 use znodefs::wire::{ConnectRequest, Decoder, Encode, OpCode, put_frame, take_frame, xid};
 use znodefs::{ErrorCode, SessionId, Zxid};
 use znodefs_core::mutation::Mutation as CoreMutation;
-use znodefs_server::harness::MemoryDisk;
+use znodefs_core::zab::Packet;
+use znodefs_server::harness::{Driver, MemoryDisk};
 
 use crate::listed::listed;
 
@@ -32,6 +33,9 @@ listed! {
         ReadOnlyServesWriters,
         /// A replica without a quorum accepts sessions of the ensemble.
         ReadOnlyTakesSessionsUp,
+        /// A learner answers its clients without knowing that the leader hears of their sessions, and
+        /// a disconnect arrives after the whole backlog.
+        NoLeases,
     } and {
         /// One of a state machine.
         Core(CoreMutation),
@@ -68,6 +72,14 @@ impl Mutation {
             Mutation::EpochNotSynced => data.ignore_syncs("currentEpoch"),
             _ => {}
         }
+    }
+
+    /// Returns whether a message between members is lost.
+    pub fn loses_message(self, payload: &[u8]) -> bool {
+        // The leader's offer to answer reports.
+        let offer =
+            Packet::Revalidate { session_id: SessionId(0), timeout_ms: 1, valid: Some(false) };
+        self == Mutation::NoLeases && Driver::encode_packet(&offer).is_ok_and(|it| it == payload)
     }
 
     /// Changes the ConnectRequest of a client. `read_only` tells whether the replica has no quorum.

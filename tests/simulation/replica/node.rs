@@ -8,13 +8,14 @@ use znodefs::wire::membership::Member;
 use znodefs::{Epoch, Zxid};
 use znodefs_server::harness::{
     ClientConnection, Clock, Disk, Disks, Driver, Environment, LogWorker, MemoryDisk, SharedState,
-    SnapshotTask, SnapshotTransfer, ensemble,
+    SnapshotTask, ensemble,
 };
 
 use super::clock::NodeClock;
 use super::invariants::recovered::{Found, look_at};
 use super::member_io::SimulatedIo;
 use super::plan::Plan;
+use super::queues::Outgoing;
 use crate::crash_point::CrashPoint;
 use crate::random::Random;
 
@@ -40,12 +41,6 @@ impl Served {
     }
 }
 
-/// A snapshot that is being sent to a learner, with the messages after it.
-pub struct Stream {
-    pub transfer: SnapshotTransfer,
-    pub behind: Vec<Vec<u8>>,
-}
-
 /// A running member.
 pub struct Process {
     pub service: Arc<SharedState>,
@@ -59,7 +54,7 @@ pub struct Process {
     /// Until when its core takes no turn.
     pub busy_until: u64,
     pub snapshot: Option<SnapshotTask>,
-    pub streams: BTreeMap<u64, Stream>,
+    pub queues: BTreeMap<u64, Outgoing>,
     pub clients: BTreeMap<usize, Served>,
     /// When the next turn of the driver is scheduled.
     pub turn_at: u64,
@@ -233,7 +228,7 @@ impl Node {
             is_syncing: false,
             busy_until: 0,
             snapshot: None,
-            streams: BTreeMap::new(),
+            queues: BTreeMap::new(),
             clients: BTreeMap::new(),
             turn_at: u64::MAX,
             serving: false,

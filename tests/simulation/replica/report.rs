@@ -81,6 +81,8 @@ counts!(
     quorums_lost,
     slow_syncs,
     slow_links,
+    full_links,
+    backlogs_dropped,
     busy_cores,
     pauses_of_all,
     partial_partitions,

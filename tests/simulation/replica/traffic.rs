@@ -147,6 +147,9 @@ impl World {
             Err(_) => over = true,
         }
         self.check_silence(node, connection);
+        if !over {
+            self.check_replies(node, connection, &output);
+        }
         let Some(process) = self.process(node, life) else { return };
         if over && let Some(served) = process.clients.remove(&connection) {
             client_connection::forget(&process.service, served.client.connection());
@@ -186,7 +189,7 @@ impl World {
             client_connection::forget(&process.service, served.client.connection());
             return self.poke(end.node);
         }
-        process.streams.remove(&(connection as u64));
+        process.queues.remove(&(connection as u64));
         let (connection, reason) = (connection as u64, "lost".into());
         self.tell(end.node, MemberEvent::Port(PortEvent::Disconnected { connection, reason }));
     }

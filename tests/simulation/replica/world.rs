@@ -10,7 +10,7 @@ use super::client::Client;
 use super::clock::NodeClock;
 use super::faults::bad_disks::Progress;
 use super::faults::episodes::Episode;
-use super::faults::slowness::Syncing;
+use super::faults::slowness::{SlowLinks, Syncing};
 use super::invariants::Invariants;
 use super::invariants::{Check, Violation, violation};
 use super::log::Log;
@@ -61,6 +61,12 @@ pub enum Happening {
     },
     /// A snapshot for a learner advances by a step.
     Stream {
+        node: usize,
+        life: u32,
+        connection: u64,
+    },
+    /// The socket of a connection between members takes more.
+    Writable {
         node: usize,
         life: u32,
         connection: u64,
@@ -178,8 +184,7 @@ pub struct World {
     pub disturbed_us: u64,
     /// The end of a deliberate loss of the quorum.
     pub quorum_lost_until: u64,
-    /// Until when links between members are slow, and their bytes per second.
-    pub slow_links: (u64, u64),
+    pub slow_links: SlowLinks,
     /// Until when an election has a cause.
     pub election_excused_until: u64,
     pub violation: Option<Violation>,
@@ -215,7 +220,7 @@ impl World {
             phase: Phase::Faults,
             disturbed_us: 0,
             quorum_lost_until: 0,
-            slow_links: (0, 1),
+            slow_links: SlowLinks::NONE,
             election_excused_until: u64::MAX,
             violation: None,
             events: Vec::new(),
@@ -291,6 +296,7 @@ impl World {
             | Happening::Heartbeat { node, .. }
             | Happening::Snapshot { node, .. }
             | Happening::Stream { node, .. }
+            | Happening::Writable { node, .. }
             | Happening::ReadLog { node, .. }
             | Happening::Serve { node, .. } => Some(*node),
             Happening::Notification { to, .. } | Happening::Connect { to, .. } => Some(*to),
@@ -321,6 +327,9 @@ impl World {
             Happening::Snapshot { node, life } => self.snapshot_steps(node, life),
             Happening::Stream { node, life, connection } => {
                 self.stream_steps(node, life, connection);
+            }
+            Happening::Writable { node, life, connection } => {
+                self.socket_is_writable(node, life, connection);
             }
             Happening::ReadLog { node, life, reading } => self.read_log(node, life, *reading),
             Happening::Serve { node, life, connection } => self.serve(node, life, connection),

@@ -15,7 +15,7 @@ impl World {
         self.free_all_ways();
         self.phase = Phase::Healed { at: self.agenda.now() };
         self.network.loss_percent = 0;
-        self.slow_links.0 = 0;
+        self.slow_links.until = 0;
         self.disturb(self.agenda.now());
         for node in 0..self.nodes.len() {
             self.make_room(node);

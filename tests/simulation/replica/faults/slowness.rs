@@ -13,6 +13,23 @@ const PART_US: u64 = 40_000;
 /// The largest difference between the times at which paused members continue, in microseconds.
 const SKEW_US_MAX: u64 = 100_000;
 
+/// A limit on the bandwidth between members.
+#[derive(Clone, Copy)]
+pub struct SlowLinks {
+    /// Its end in microseconds.
+    pub until: u64,
+    pub bytes_per_second: u64,
+    /// The member whose connections it concerns, or `None` for all.
+    pub node: Option<usize>,
+    /// How long the link takes for what sockets and routers hold, in microseconds.
+    pub socket_us: u64,
+}
+
+impl SlowLinks {
+    pub const NONE: SlowLinks =
+        SlowLinks { until: 0, bytes_per_second: 1, node: None, socket_us: 1_000_000 };
+}
+
 /// The rest of the log's work on a slow disk.
 pub struct Syncing {
     syncs: u64,
@@ -71,7 +88,8 @@ impl World {
     /// Limits the bandwidth between members for some time, so that messages queue up.
     pub fn slow_down_links(&mut self, time: u64) {
         let bytes_per_second = self.fault_random.pick(&[100, 300, 1_000, 3_000]);
-        self.slow_links = (self.agenda.now() + time, bytes_per_second);
+        self.slow_links =
+            SlowLinks { until: self.agenda.now() + time, bytes_per_second, ..SlowLinks::NONE };
         self.counts.slow_links += 1;
         self.log.fault(self.agenda.now(), || {
             format!("links carry {bytes_per_second} bytes a second for {} ms", time / 1_000)
@@ -80,14 +98,13 @@ impl World {
 
     /// Returns how long a message occupies its connection, and reports its parts to the receiver.
     pub fn transmission_us(&mut self, connection: usize, to: Side, length: usize) -> u64 {
-        let (until, bytes_per_second) = self.slow_links;
+        let SlowLinks { until, bytes_per_second, node, .. } = self.slow_links;
         let start = self.network.free_at(connection, to).max(self.agenda.now());
-        let is_member = |side| {
-            self.network
-                .connection(connection)
-                .is_some_and(|one| one.end(side).node < self.nodes.len())
-        };
-        if start >= until || !is_member(Side::Learner) {
+        let is_slow = self.network.connection(connection).is_some_and(|one| {
+            let ends = [Side::Learner, Side::Leader].map(|side| one.end(side).node);
+            ends[0] < self.nodes.len() && node.is_none_or(|node| ends.contains(&node))
+        });
+        if start >= until || !is_slow {
             return 0;
         }
         let time = (length as u64 * 1_000_000 / bytes_per_second).min(until - start);

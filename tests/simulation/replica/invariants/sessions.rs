@@ -1,5 +1,6 @@
 //! Checks sessions: each one begins once, does not expire while its client is heard in time (except
-//! during disturbances), and never returns.
+//! during disturbances), and never returns. When it expires, its client has had no reply for a third
+//! of its timeout, or the connection has closed with that reply.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +16,9 @@ const TOUCH_US: u64 = 600_000;
 /// The maximum difference between two clocks, in per mille.
 pub const DRIFT_PER_MILLE: u64 = 45;
 
+/// Covers the rounding to milliseconds, in microseconds.
+pub const ROUNDING_US: u64 = 3_000;
+
 /// A session.
 #[derive(Clone, Debug, Default)]
 pub struct Life {
@@ -25,8 +29,31 @@ pub struct Life {
     confirmed_us: u64,
     /// The timeout granted by the request processor in milliseconds.
     pub timeout_ms: u64,
+    /// The shortest timeout that its client has ever asked for, in milliseconds.
+    shortest_timeout_ms: u64,
+    /// The last reply on a connection that stayed open: its time in microseconds, and the member.
+    last_reply: Option<(u64, usize)>,
     /// When a serving member last heard from the client, in microseconds, newest last.
     touches: Vec<u64>,
+}
+
+impl Life {
+    fn check_last_reply(&self, session_id: SessionId) -> Check {
+        let Some((expired_us, (replied_us, node))) = self.expired_us.zip(self.last_reply) else {
+            return Ok(());
+        };
+        // The lease and the timeout run on different clocks.
+        let silence_us = self.shortest_timeout_ms * (1_000 / 3 - DRIFT_PER_MILLE);
+        if replied_us + silence_us <= expired_us + ROUNDING_US {
+            return Ok(());
+        }
+        let detail = format!(
+            "node {node} answers {session_id} at {replied_us} us, which expires at {expired_us} us; \
+             its timeout is {} ms",
+            self.shortest_timeout_ms
+        );
+        violation("no client is told that its session lives while it expires", detail)
+    }
 }
 
 /// All sessions.
@@ -74,6 +101,7 @@ impl Sessions {
     pub fn asked(&mut self, session_id: SessionId, timeout_ms: u64) {
         if let Some(life) = self.lives.get_mut(&session_id) {
             life.timeout_ms = life.timeout_ms.min(timeout_ms);
+            life.shortest_timeout_ms = life.shortest_timeout_ms.min(timeout_ms);
         }
     }
 
@@ -82,6 +110,22 @@ impl Sessions {
         if let Some(life) = self.lives.get_mut(&session_id) {
             life.confirmed_us = sent_us;
         }
+    }
+
+    /// Records that a member has sent a reply on a connection with this timeout. A longer one than
+    /// the leader may count with promises nothing.
+    pub fn replied(
+        &mut self,
+        session_id: SessionId,
+        timeout_ms: u64,
+        node: usize,
+        now: u64,
+    ) -> Check {
+        let Some(life) = self.lives.get_mut(&session_id) else { return Ok(()) };
+        if timeout_ms <= life.shortest_timeout_ms {
+            life.last_reply = Some((now, node));
+        }
+        life.check_last_reply(session_id)
     }
 
     /// Records the negotiated timeout.
@@ -101,7 +145,8 @@ impl Sessions {
     ) -> Check {
         match &txn.body {
             TxnBody::CreateSession { timeout_ms } => {
-                let life = Life { timeout_ms: (*timeout_ms).max(0) as u64, ..Life::default() };
+                let timeout_ms = (*timeout_ms).max(0) as u64;
+                let life = Life { timeout_ms, shortest_timeout_ms: timeout_ms, ..Life::default() };
                 if self.lives.insert(txn.session_id, life).is_some() {
                     let detail = format!("{} begins again at {}", txn.session_id, txn.zxid);
                     return violation("a session begins once", detail);
@@ -129,6 +174,7 @@ impl Sessions {
                     let detail = format!("{} ends at {}", txn.session_id, txn.zxid);
                     return violation("a sync confirms no session that is expiring", detail);
                 }
+                life.check_last_reply(txn.session_id)?;
                 self.check_expiry(txn, proposed_us, disturbed_us)
             }
             _ => Ok(()),

@@ -1,15 +1,13 @@
 //! Checks the connections of a member that has lost its leader: it sends nothing new on them, and
 //! closes them a third of the session timeout after it last heard from another member.
 
-use znodefs_server::harness::{CoreEvent, MemberEvent, Phase, PortEvent};
+use znodefs::wire::xid;
+use znodefs_server::harness::{Clock, CoreEvent, MemberEvent, Phase, PortEvent};
 
-use super::sessions::DRIFT_PER_MILLE;
+use super::sessions::{DRIFT_PER_MILLE, ROUNDING_US};
 use super::violation;
 use crate::replica::plan::Plan;
 use crate::replica::world::World;
-
-/// Covers the rounding to milliseconds, in microseconds.
-const ROUNDING_US: u64 = 3_000;
 
 impl World {
     /// Records whether a member has contact with its ensemble, before it processes these events.
@@ -47,6 +45,29 @@ impl World {
             }
         }
         self.check(check);
+    }
+
+    /// Checks the frames that a member has sent on a connection which stays open.
+    pub fn check_replies(&mut self, node: usize, connection: usize, mut frames: &[u8]) {
+        let mut has_reply = false;
+        while let Some((length, rest)) = frames.split_first_chunk() {
+            has_reply |= !rest.starts_with(&xid::NOTIFICATION.to_be_bytes());
+            frames = rest.get(u32::from_be_bytes(*length) as usize..).unwrap_or_default();
+        }
+        let process = self.nodes[node].process.as_ref().filter(|_| has_reply);
+        let Some(served) = process.and_then(|one| one.clients.get(&connection)) else { return };
+        let connection = served.client.connection();
+        let outbox = connection.outbox();
+        let (session_id, timeout_ms, read_only) =
+            (outbox.session_id, outbox.timeout_ms, outbox.read_only);
+        drop(outbox);
+        // A client that has stopped pinging may still get the replies to its old requests.
+        let silence_ms = self.nodes[node].clock.monotonic_ms() - connection.last_heard.get();
+        if !read_only && silence_ms < timeout_ms / 2 {
+            let now = self.agenda.now();
+            let check = self.invariants.sessions.replied(session_id, timeout_ms, node, now);
+            self.check(check);
+        }
     }
 
     /// Checks what a member has sent on a connection.
