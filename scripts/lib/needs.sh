@@ -43,7 +43,7 @@ install_needs() {
     need '^(coordination::lock|mounting::units)::' procps
     need '^mounting::(fstab|units)::' systemd
     need '^(chaos|ensemble::faults::frozen_disk|mounting::(seal|units))::' e2fsprogs
-    need '^(chaos|ensemble::faults::(known_failures|reachability|steadiness)|mounting::embedded|production::setup)::' iproute2
+    need '^(chaos|ensemble::faults::(full_links|known_failures|reachability|steadiness)|mounting::embedded|production::setup)::' iproute2
     need '^(host_faults::machine|production::setup)::' faketime
     need '^(distribution::container|ensemble::(roles|tls)|production::setup)::' openssl
     need '^production::(commands|fleet|rules)::' curl

@@ -23,7 +23,8 @@ mod variables;
 
 pub use clients::{load, wire_client};
 pub use machine::{
-    directory, feature, mount_table, network, ports, proxy, reaper, slow_disks, small_disk,
+    directory, feature, mount_table, narrow_link, network, ports, proxy, reaper, slow_disks,
+    small_disk,
 };
 pub use servers::{backend, ensemble, production, replicas, secure_replica, server, zookeeper};
 

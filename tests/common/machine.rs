@@ -3,6 +3,7 @@
 pub mod directory;
 pub mod feature;
 pub mod mount_table;
+pub mod narrow_link;
 pub mod network;
 pub mod ports;
 pub mod proxy;

@@ -27,6 +27,8 @@ pub enum Feature {
     ImmutableFiles,
     /// IPv6 on the loopback device.
     Ipv6,
+    /// TUN devices, for links with a rate and a delay.
+    NarrowLinks,
     /// Network namespaces joined by virtual devices.
     NetworkNamespaces,
     /// Private, writable layers over system directories.
@@ -64,6 +66,7 @@ impl Feature {
             Feature::FrozenDisks => "file systems that tests can freeze",
             Feature::ImmutableFiles => "immutable files for tests",
             Feature::Ipv6 => "IPv6 on loopback",
+            Feature::NarrowLinks => "TUN devices for tests",
             Feature::NetworkNamespaces => "network namespaces for tests",
             Feature::Overlays => "overlay file systems for tests",
             Feature::PidNamespaces => "PID namespaces for tests",
@@ -92,6 +95,9 @@ impl Feature {
             Feature::Ipv6 => {
                 TcpListener::bind(("::1", 0)).map(drop).map_err(|error| error.to_string())
             }
+            Feature::NarrowLinks => Feature::NetworkNamespaces
+                .probe()
+                .and_then(|()| run("exec unshare --net ip tuntap add mode tun")),
             Feature::NetworkNamespaces => run("name=znodefs-probe-$$
                 ip netns add $name && trap 'ip netns del $name' EXIT &&
                 ip -n $name link add name a type veth peer name b &&

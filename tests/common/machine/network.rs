@@ -11,6 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use crate::narrow_link::{NarrowLink, open_device};
 use crate::reaper::Reaper;
 
 /// The node of the clients.
@@ -30,6 +31,29 @@ pub struct Network {
 impl Network {
     /// Creates a node for each ID and one for clients, all connected.
     pub fn new(ids: &[u8]) -> Network {
+        Network::with_links(ids, Network::add_veth)
+    }
+
+    /// Like [`Network::new`], with one node behind a link that can be made slow.
+    pub fn with_narrow_link(ids: &[u8], behind: u8) -> (Network, NarrowLink) {
+        let mut link = None;
+        let network = Network::with_links(ids, |network, node| {
+            if node != behind {
+                return network.add_veth(node);
+            }
+            let near = network.inside("router", || open_device(&format!("to{node}")));
+            link = Some(NarrowLink::between(near, network.on(node, || open_device("eth0"))));
+        });
+        (network, link.expect("a node of the network"))
+    }
+
+    fn add_veth(&self, node: u8) {
+        let (router, name) = (self.name("router"), self.name(&node.to_string()));
+        ip(&format!("-n {router} link add to{node} type veth peer name eth0 netns {name}"));
+    }
+
+    /// `add_link` creates the devices between the router and a node.
+    fn with_links(ids: &[u8], mut add_link: impl FnMut(&Network, u8)) -> Network {
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let prefix = format!("znodefs-{}-{number}", std::process::id());
         let nodes: Vec<u8> = ids.iter().copied().chain([CLIENTS]).collect();
@@ -40,7 +64,7 @@ impl Network {
         for node in &network.nodes {
             let name = network.name(&node.to_string());
             ip(&format!("netns add {name}"));
-            ip(&format!("-n {router} link add to{node} type veth peer name eth0 netns {name}"));
+            add_link(&network, *node);
             ip(&format!("-n {router} addr add 10.77.{node}.1/30 dev to{node}"));
             ip(&format!("-n {router} link set to{node} up"));
             ip(&format!("-n {name} addr add {}/30 dev eth0", network.address(*node)));
@@ -85,6 +109,19 @@ impl Network {
     /// Moves the calling thread, and threads that it starts later, to the node of the clients.
     pub fn become_client(&self) {
         enter(&self.namespace(&CLIENTS.to_string())).expect("the namespace just made");
+    }
+
+    /// Runs `work` in a node. Sockets, threads and processes that it creates stay there.
+    pub fn on<T>(&self, node: u8, work: impl FnOnce() -> T) -> T {
+        self.inside(&node.to_string(), work)
+    }
+
+    fn inside<T>(&self, node: &str, work: impl FnOnce() -> T) -> T {
+        let own = File::open("/proc/thread-self/ns/net").expect("the thread's namespace");
+        enter(&self.namespace(node)).expect("the namespace just made");
+        let result = work();
+        enter(&own).expect("the thread's namespace");
+        result
     }
 
     /// Drops packets from one node to another.

@@ -4,6 +4,7 @@ mod come_and_go;
 mod failover;
 mod frozen_disk;
 mod full_disk;
+mod full_links;
 mod garbled_peers;
 mod kept_clients;
 mod known_failures;
