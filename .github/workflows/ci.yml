@@ -1,9 +1,10 @@
 name: CI
 on:
   push:
+    branches: ['**']
   pull_request:
-  schedule:
-    - cron: '0 2 * * 0'
+  # release.yml runs the checks of a tag.
+  workflow_call:
 permissions:
   contents: read
 defaults:
@@ -16,21 +17,21 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: ${{ fromJSON(github.event_name == 'schedule' && '["campaigns"]' || '["short", "rest", "tools", "api", "upgrade"]') }}
+        part: [short, rest, tools, api, upgrade]
     runs-on: ubuntu-latest
     # The tests mount, and create network namespaces.
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
-    timeout-minutes: 360
+    timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@34e114876b0b11c390a56381ad16ebd13914f8d5 # v4.3.1
         with:
           # Earlier releases are built from the history.
           fetch-depth: 0
+          persist-credentials: false
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt && mkdir -p target
-      - uses: actions/cache@v4
-        if: matrix.part != 'campaigns'
+      - uses: actions/cache@0057852bfaa89a56745cba8c7296529d2fc39830 # v4.3.0
         with:
           path: |
             /usr/local/cargo/registry
@@ -40,19 +41,14 @@ jobs:
             target/tools/bin
             target/tools/.crates*
           key: ${{ matrix.part }}-${{ hashFiles('Cargo.*', 'scripts/lib/*', '.github/workflows/ci.yml') }}
-      - run: .ci/run ${{ matrix.part }} 2>&1 | tee target/ci.log
-        if: matrix.part != 'campaigns'
-      - run: scripts/campaigns/all 2>&1 | tee target/ci.log
-        if: matrix.part == 'campaigns'
-      - uses: actions/upload-artifact@v4
+      - run: .ci/run "$PART" 2>&1 | tee target/ci.log
+        env:
+          PART: ${{ matrix.part }}
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         if: always()
         with:
           name: logs-${{ matrix.part }}
           path: |
             target/ci.log
-            target/chaos
             target/tmpfs
-            target/fuzz/*.log
-            target/kernels/*.log
-            target/releases/*/tests.log
             target/tools/sets/*.log

@@ -1,0 +1,57 @@
+name: Campaigns
+on:
+  schedule:
+    - cron: '0 2 * * 0'
+  workflow_dispatch:
+permissions:
+  contents: read
+defaults:
+  run:
+    # Naming the shell sets pipefail, so tee hides no failure.
+    shell: bash
+jobs:
+  list:
+    runs-on: ubuntu-latest
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@34e114876b0b11c390a56381ad16ebd13914f8d5 # v4.3.1
+        with:
+          persist-credentials: false
+      - id: list
+        run: echo "names=$(scripts/campaigns/all --list | jq --raw-input . | jq --slurp --compact-output .)" >>"$GITHUB_OUTPUT"
+  campaign:
+    name: ${{ matrix.name }}
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        name: ${{ fromJSON(needs.list.outputs.names) }}
+    runs-on: ubuntu-latest
+    # The tests mount, and create network namespaces.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@34e114876b0b11c390a56381ad16ebd13914f8d5 # v4.3.1
+        with:
+          # Earlier releases are built from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$PWD" && mkdir -p target
+      - run: scripts/campaigns/all --only "$NAME" 2>&1 | tee target/campaign.log
+        env:
+          NAME: ${{ matrix.name }}
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
+        if: always()
+        with:
+          name: logs-${{ matrix.name }}
+          path: |
+            target/campaign.log
+            target/chaos
+            target/tmpfs
+            target/fuzz/*.log
+            target/kernels/*.log
+            target/releases/*/tests.log
+            target/tools/sets/*.log
