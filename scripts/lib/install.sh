@@ -101,28 +101,6 @@ browser_programs() {
     python_packages playwright==1.66.1
 }
 
-# Prints the class path of ZooKeeper 3.9. Debian has an older version; Apache Spark publishes this one on PyPI.
-zookeeper_39() {
-    local jars=$PWD/target/tools/zookeeper-3.9 temporary name names=()
-    if [ ! -d "$jars" ]; then
-        say "downloading ZooKeeper 3.9 in Apache Spark from PyPI (430 MB)"
-        debian_packages python3-venv
-        [ -x target/python/bin/python3 ] || /usr/bin/python3 -m venv target/python
-        temporary=$(mktemp --directory)
-        target/python/bin/python3 -m pip download --quiet --disable-pip-version-check --no-deps \
-            --dest "$temporary" pyspark==4.0.0 >&2
-        for name in zookeeper slf4j-api netty snappy-java metrics-core commons-cli commons-io audience log4j-{api,core,slf4j2}; do
-            names+=("*/jars/$name*.jar")
-        done
-        mkdir -p "$jars.new"
-        tar --extract --gzip --file "$temporary"/pyspark-*.tar.gz --directory "$jars.new" --strip-components 3 \
-            --wildcards "${names[@]}"
-        rm -r "$temporary"
-        mv "$jars.new" "$jars"
-    fi
-    printf '%s\n' "$jars/*"
-}
-
 # unpack_package PACKAGE PROGRAM: adds a program of a Debian package to PATH. Installing it would start a service.
 unpack_package() {
     PATH=$PATH:$PWD/target/tools/$1/${2%/*}

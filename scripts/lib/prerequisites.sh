@@ -28,6 +28,7 @@ is_present() {
         default-jdk-headless) has javac ;;
         default-jre-headless) has java ;;
         e2fsprogs) has chattr ;;
+        maven) has mvn ;;
         fuse3) has fusermount3 ;;
         gcc) has cc ;;
         groff-base) has groff ;;

@@ -41,7 +41,7 @@ macro_rules! with_renames {
         znodefs_tests::in_production![|servers| &mut super::TwoMounts::on(servers); $($name),*];
 
         #[test]
-        #[ignore = "needs ZooKeeper 3.9: scripts/campaigns/differential --zookeeper-3.9 runs it"]
+        #[ignore = "needs ZooKeeper 3.9 or later: scripts/campaigns/differential runs it"]
         fn zookeeper_reports_renames() {
             $($name(&mut TwoMounts::on(&znodefs_tests::DebianZooKeeper::start()));)*
         }

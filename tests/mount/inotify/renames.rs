@@ -113,7 +113,7 @@ fn tail_prints_each_published_value(mounts: &mut TwoMounts) {
 
 /// Debian's ZooKeeper is too old for these tests.
 #[test]
-#[ignore = "needs ZooKeeper 3.9: scripts/campaigns/differential --zookeeper-3.9 runs it"]
+#[ignore = "needs ZooKeeper 3.9 or later: scripts/campaigns/differential runs it"]
 fn zookeeper_reports_renames() {
     for test in [
         a_published_file_is_moved_and_its_watch_survives,
