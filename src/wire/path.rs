@@ -16,6 +16,10 @@ pub const COUNTER_NAME: &str = ".znodefs-counter";
 #[doc(hidden)]
 pub const RAISED_COUNTER_MAX: i32 = 1 << 29;
 
+/// The name of the ephemeral child that keeps a lock directory from being empty while it is held.
+#[doc(hidden)]
+pub const HOLDER_NAME: &str = ".znodefs-holder";
+
 /// An invalid znode path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid path '{path}': {reason}")]

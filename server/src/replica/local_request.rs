@@ -249,7 +249,8 @@ pub(crate) fn answer(
                 put_notification(&mut frame, Zxid(-1), event_type, path);
                 outbox.put_event(&frame);
             };
-            watches.set_watches(tree, watcher, sets, tell);
+            let readable = watches.set_hidden_watches(tree, watcher, &request.identities, sets);
+            watches.set_watches(tree, watcher, &readable, tell);
             if request.xid != WATCHES_PART_XID {
                 outbox.put_reply(request.xid, zxid, |_| Ok(()));
             }

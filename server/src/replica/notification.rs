@@ -5,10 +5,11 @@ pub(super) mod access;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use znodefs::wire::role::is_private;
+use znodefs::Permissions;
 use znodefs::wire::watch::put_notification;
 use znodefs::wire::{EventType, filter};
 use znodefs_core::WatchManager;
+use znodefs_core::tree::access::is_allowed;
 use znodefs_core::tree::{Applied, DataTree, TreeEvent, WatcherId};
 use znodefs_core::txn::Txn;
 
@@ -65,7 +66,7 @@ impl Replica {
                 find(watcher.connection)
                     .is_some_and(|it| !readers.may_read(event.acl, &it.outbox().identities))
             };
-            let spared = (has_roles && is_private(event.acl)).then(|| {
+            let spared = (!is_allowed(event.acl, Permissions::READ, &[])).then(|| {
                 self.withheld.note(&event, watches, &mut is_unaware);
                 watches.spare(event.path, is_unaware)
             });

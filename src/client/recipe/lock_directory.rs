@@ -10,7 +10,7 @@ use crate::{Acl, ErrorCode, Stat, path};
 use crate::{Error, Operations};
 
 /// The name of the ephemeral child that keeps a lock directory from being empty while it is held.
-pub const HOLDER: &str = ".znodefs-holder";
+pub const HOLDER: &str = crate::wire::path::HOLDER_NAME;
 
 /// The field among the metadata that mounts store in an ACL: `digest:znodefs;lock=directory:x`.
 /// Mounts with `-o nometadata` and older mounts do not set it.

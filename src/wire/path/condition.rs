@@ -4,10 +4,12 @@
 //! of the same name. A [`path`] names a znode together with a transaction at which it has existed.
 //! It stands in place of the znode's own path:
 //!
-//! - In the `check` of a multi, whose version then is that of the ACL. It needs no permission.
+//! - In the `check` of a multi, whose version then is that of the ACL.
 //! - In `setACL`, which cannot be part of a multi.
 //!
-//! The request fails with [`UNMET`] if the znode was deleted after that transaction. A leader without
+//! The request fails with [`UNMET`] if the znode was deleted after that transaction. It fails with
+//! `NoAuth` if the znode at the path is hidden: the client has no permission at all, and its
+//! session owns neither the znode nor its child [`HOLDER_NAME`](super::HOLDER_NAME). A leader without
 //! the extension answers `NoNode`, since no such znode exists.
 
 use crate::{ErrorCode, Zxid};

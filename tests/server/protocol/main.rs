@@ -2,6 +2,7 @@
 
 mod differential;
 mod filter;
+mod hidden;
 mod sessions;
 mod watches;
 mod words;

@@ -5,10 +5,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use znodefs::ErrorCode;
+use znodefs::acl::digest_id;
 use znodefs::wire::Request;
+use znodefs_tests::binaries::source_directory;
 use znodefs_tests::server::write_private;
+use znodefs_tests::zookeeper::DEBIAN_JARS;
 use znodefs_tests::{
-    DebianZooKeeper, Directory, Mount, Ran, Server, Shell, WireClient, Znoded, binary, wait_until,
+    Background, DebianZooKeeper, Directory, LastRelease, Mount, Proxy, Ran, Server, Shell,
+    WireClient, Znoded, binary, wait_until,
 };
 
 const PROVIDER: &str =
@@ -31,18 +35,20 @@ fn znode(server: &dyn Server, directory: &Path, credential: &str, arguments: &[&
     Shell::new(directory).run(command.args(arguments))
 }
 
-/// Runs `zkCli.sh` as a user of a JAAS file.
-fn zk_cli(server: &dyn Server, directory: &Path, password: &str, lines: &str) -> String {
+/// Returns the options with which a Java client logs in as bob.
+fn java_flags(directory: &Path, password: &str) -> String {
     let file = directory.join("client.conf");
     let section = format!(
         "Client {{ org.apache.zookeeper.server.auth.DigestLoginModule required \
          username=\"bob\" password=\"{password}\"; }};"
     );
     write_private(&file, &section);
-    let flags = format!(
-        "-XX:TieredStopAtLevel=1 -Xmx128m -Djava.security.auth.login.config={}",
-        file.display()
-    );
+    format!("-XX:TieredStopAtLevel=1 -Xmx128m -Djava.security.auth.login.config={}", file.display())
+}
+
+/// Runs `zkCli.sh` as a user of a JAAS file.
+fn zk_cli(server: &dyn Server, directory: &Path, password: &str, lines: &str) -> String {
+    let flags = java_flags(directory, password);
     let script = format!(
         "/usr/share/zookeeper/bin/zkCli.sh -server {} <<'END' 2>&1\n{lines}\nquit\nEND",
         server.address()
@@ -112,6 +118,43 @@ fn changed_users_can_log_in_without_a_restart() {
         log.contains("cannot reload SASL users, keeping the current ones")
     });
     ls("sasl:carol:new").ok();
+}
+
+/// The server hides the events from a client that restores its watches before it logs in.
+#[test]
+fn java_and_the_last_release_lose_no_event_of_a_protected_znode_in_an_outage() {
+    let Some(release) = LastRelease::find() else { return };
+    let (replica, directory) = (Znoded::configured(PROVIDER, USERS), Directory::new());
+    let change =
+        |arguments: &[&str]| znode(&replica, &directory, "sasl:bob:secret", arguments).ok();
+    let acl = format!("sasl:bob:cdrwa,digest:{}:r", digest_id("eve:secret"));
+    change(&["create", "/key", "old", "--acl", &acl]);
+    let proxy = Proxy::of(&replica.address());
+    let (servers, source) = (proxy.address(), source_directory().display().to_string());
+    let java = format!(
+        "exec java {} -cp {DEBIAN_JARS} {source}/tests/server/third_party_clients/Watch.java {servers} /key",
+        java_flags(&directory, "secret")
+    );
+    let java = Background::start(&directory, &java);
+    wait_until("Java watches", Duration::from_secs(120), || java.has_said("ready"));
+    let mut waiters = ["sasl:bob", "digest:eve"].map(|user| {
+        let znode = release.binary("znode");
+        let watch = format!("--servers {servers} --auth {user}:secret watch --initial /key");
+        Background::start(&directory, &format!("exec {} {watch}", znode.display()))
+    });
+    let limit = Duration::from_secs(30);
+    let wait_for_line = |waiter: &mut Background, start: &str| {
+        wait_until(start, limit, || waiter.process().log_text().contains(start));
+    };
+    waiters.iter_mut().for_each(|waiter| wait_for_line(waiter, "ready\t/key"));
+    proxy.cut();
+    change(&["set", "/key", "new"]);
+    change(&["create", "/key/child"]);
+    proxy.mend();
+    for event in ["NodeDataChanged", "NodeChildrenChanged"] {
+        wait_until(event, limit, || java.has_said(event));
+    }
+    waiters.iter_mut().for_each(|waiter| wait_for_line(waiter, "changed\t/key"));
 }
 
 const REQUIRED: &str = "sessionRequireClientSASLAuth=true\n";

@@ -59,8 +59,11 @@ impl RequestProcessor {
         {
             self.check_owner(context)?;
             validate(znode)?;
-            let node = self.node(context, znode).ok().filter(|node| node.czxid <= existed_at);
-            let node = node.ok_or(condition::UNMET)?;
+            let node = self.node(context, znode).or(Err(condition::UNMET))?;
+            self.permit_condition(context, znode, &node)?;
+            if node.czxid > existed_at {
+                return Err(condition::UNMET);
+            }
             *path = znode;
             if let Request::Check { version, .. } = request {
                 return next_version(node.aversion, version).map(|_| TxnChange::Check);
@@ -85,6 +88,22 @@ impl RequestProcessor {
             Request::Check { path, version } => self.check_version(context, path, version),
             _ => Err(ErrorCode::Unimplemented),
         }
+    }
+
+    /// A condition reveals when a znode was created and how often its ACL was set. So it is only for
+    /// clients with any permission, whose changes need it, and for the holder of a lock, which must
+    /// be able to release it after it has lost its access.
+    fn permit_condition(
+        &mut self,
+        context: &RequestContext<'_>,
+        path: &str,
+        node: &NodeState,
+    ) -> Result<(), ErrorCode> {
+        self.checked.check(&node.acl, Permissions::ALL, context.identities).or_else(|error| {
+            let is_own = |node: &NodeState| node.kind == OwnerKind::Ephemeral(context.session_id);
+            let holder = self.node(context, &path::join(path, path::HOLDER_NAME));
+            if is_own(node) || holder.as_ref().is_ok_and(is_own) { Ok(()) } else { Err(error) }
+        })
     }
 
     fn check_owner(&mut self, context: &RequestContext<'_>) -> Result<(), ErrorCode> {

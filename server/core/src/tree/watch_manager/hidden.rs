@@ -1,8 +1,15 @@
-//! Preserves a one-time watch when an ACL hides the event from its client. Triggering the event
-//! would otherwise consume the watch silently. No I/O.
+//! One-time watches on znodes that their client may not read. No I/O.
+//!
+//! Such a watch stays registered whatever happens to the znode. Otherwise `checkWatches` would
+//! reveal when the znode has changed, and the client would wait for a watch that no longer exists.
+
+use znodefs_wire::{Permissions, WatchSets};
 
 use super::slab::NONE;
 use super::{WatchKind, WatchManager, WatcherId};
+use crate::tree::DataTree;
+use crate::tree::access::CheckedLists;
+use crate::txn::Identity;
 
 /// The one-time watches that an event must not use up.
 #[derive(Debug, Default)]
@@ -10,6 +17,32 @@ use super::{WatchKind, WatchManager, WatcherId};
 pub struct Spared(Vec<(WatcherId, WatchKind)>);
 
 impl WatchManager {
+    /// Registers the one-time watches of a `setWatches` whose znodes the client may not read,
+    /// without an event. Returns the other watches, for [`set_watches`](Self::set_watches).
+    pub fn set_hidden_watches<'s>(
+        &mut self,
+        tree: &DataTree,
+        watcher: WatcherId,
+        identities: &[Identity],
+        sets: &WatchSets<'s>,
+    ) -> WatchSets<'s> {
+        let mut checked = CheckedLists::default();
+        let mut others = sets.clone();
+        for (paths, kind) in [
+            (&mut others.data, WatchKind::Data),
+            (&mut others.exists, WatchKind::Data),
+            (&mut others.children, WatchKind::Children),
+        ] {
+            let is_hidden = |path: &mut &str| {
+                tree.node(path).is_some_and(|node| {
+                    checked.check(node.acl(), Permissions::READ, identities).is_err()
+                })
+            };
+            paths.extract_if(.., is_hidden).for_each(|path| self.add(path, watcher, kind));
+        }
+        others
+    }
+
     /// Returns the one-time watches that these connections have on a path. Pass them to
     /// [`restore`](Self::restore) after the event.
     pub fn spare(&self, path: &str, mut is_spared: impl FnMut(WatcherId) -> bool) -> Spared {

@@ -8,7 +8,8 @@ use crate::tree::DataTree;
 impl WatchManager {
     /// Triggers watches on znodes that changed since the last zxid seen by the client, and
     /// registers the others. Always registers persistent watches. The tree must not change during
-    /// the call. The events have no zxid and are not filtered by ACLs.
+    /// the call. The events have no zxid and are not filtered by ACLs, so a client's request must
+    /// pass [`set_hidden_watches`](Self::set_hidden_watches) first.
     ///
     /// If a child was created and deleted in between, only the pzxid of its parent shows it.
     /// Therefore replaying a log must restore pzxids exactly.
