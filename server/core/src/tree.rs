@@ -32,6 +32,7 @@ pub use import::{ImportError, ImportedNode, TreeImporter};
 pub use listing::{LISTED_AT_ONCE_MAX, Listing};
 pub use owner::OwnerKind;
 pub(crate) use owner::TTL_MS_MAX;
+pub use quota::check_quota_data;
 pub use restore::{RestoreError, TreeRestorer};
 pub use snapshot::SnapshotCursor;
 pub use watch_manager::{

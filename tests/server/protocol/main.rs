@@ -3,6 +3,7 @@
 mod differential;
 mod filter;
 mod hidden;
+mod quotas;
 mod sessions;
 mod watches;
 mod words;

@@ -12,7 +12,7 @@ use super::bounds;
 use super::outstanding::NodeState;
 use super::rules::{changed_acl, check_deletion, writes_only_by_rules};
 use super::{Checked, RequestContext, RequestProcessor, SessionOwner, reports, role_may_change};
-use crate::tree::{OwnerKind, TTL_MS_MAX, access, ephemeral_length, is_built_in};
+use crate::tree::{OwnerKind, TTL_MS_MAX, access, check_quota_data, ephemeral_length, is_built_in};
 use crate::txn::TxnChange;
 
 /// The largest size in bytes of the list of a session's ephemeral znodes. The transaction that
@@ -170,6 +170,7 @@ impl RequestProcessor {
         if parent.kind.is_ephemeral() {
             return Err(ErrorCode::NoChildrenForEphemerals);
         }
+        check_quota_data(&path, create.data.as_deref())?;
         let data_length = create.data.as_ref().map_or(0, Bytes::len) as i32;
         if kind.is_ephemeral() {
             self.check_ephemerals(context, &path)?;
@@ -261,6 +262,7 @@ impl RequestProcessor {
         validate(path)?;
         let mut node = self.node(context, path)?;
         self.permit(context, path, &node.acl, Permissions::WRITE)?;
+        check_quota_data(path, data.as_deref())?;
         let data_length = data.as_ref().map_or(0, Bytes::len) as i32;
         self.check_quota(context, path, 0, i64::from(data_length) - i64::from(node.data_length))?;
         node.version = next_version(node.version, version)?;

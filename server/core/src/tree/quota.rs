@@ -8,7 +8,7 @@
 
 use std::ops::Bound;
 
-use znodefs_wire::path;
+use znodefs_wire::{ErrorCode, path};
 
 use super::data_tree::{DataTree, QUOTA_PATH, QuotaUsage, Quotas, ZOOKEEPER_PATH};
 use super::store::node_store::NodeNumber;
@@ -50,6 +50,34 @@ impl QuotaStats {
         }
         stats
     }
+}
+
+/// Checks the data that a client writes to a znode, if that is a limits or stats znode
+/// (`PrepRequestProcessor.validateQuotaData`). Fails with [`ErrorCode::BadArguments`] if the quota
+/// has no path, or if a malformed value would remove a limit.
+pub fn check_quota_data(path: &str, data: Option<&[u8]>) -> Result<(), ErrorCode> {
+    let below = path.strip_prefix(QUOTA_PATH).filter(|below| below.starts_with('/'));
+    let is_valid = match (below.and_then(|below| below.rsplit_once('/')), data) {
+        (Some(("", LIMITS_NAME | STATS_NAME)), _) | (Some((_, LIMITS_NAME)), None) => false,
+        (Some((_, LIMITS_NAME | STATS_NAME)), Some(data)) => {
+            std::str::from_utf8(data).is_ok_and(is_well_formed)
+        }
+        _ => true,
+    };
+    if is_valid { Ok(()) } else { Err(ErrorCode::BadArguments) }
+}
+
+/// Returns whether a text consists of pairs `KEY=NUMBER` (`StatsTrack.isValidStatsData`). Unlike
+/// there, white space may follow a pair, such as the newline of `echo`.
+fn is_well_formed(text: &str) -> bool {
+    let is_pair = |pair: &str| {
+        let mut parts = pair.trim_end_matches('=').split('=');
+        let (key, value) = (parts.next().unwrap_or_default(), parts.next());
+        !key.is_empty() && value.is_some_and(|it| it.is_empty() || it.parse::<i64>().is_ok())
+    };
+    let text = text.trim_end().trim_end_matches([',', ';']);
+    let mut pairs = text.split([',', ';']).filter(|pair| !pair.is_empty());
+    !text.starts_with([',', ';']) && pairs.all(|pair| is_pair(pair.trim_end()))
 }
 
 /// The limits and usage of a quota.

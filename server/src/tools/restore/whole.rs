@@ -2,10 +2,10 @@
 //! quotas, equal to a backup. It adds the backup's revocations, and removes none.
 
 use znodefs::client::Client;
-use znodefs::subtree::{Archive, Change, Existing, Plan, WriteError, quota};
+use znodefs::subtree::{Archive, Change, Existing, Plan, WriteError, ancestry, quota};
 use znodefs::wire::role::{REVOKED_PATH, is_default};
 use znodefs::{escape, path};
-use znodefs_core::tree::{DataTree, QUOTA_PATH};
+use znodefs_core::tree::{DataTree, QUOTA_PATH, check_quota_data};
 
 use super::attempts::Attempts;
 use super::contents::Contents;
@@ -25,7 +25,8 @@ pub(super) async fn restore(
     let contents = select(client, backup, chroot, "/").await?;
     let tops = [QUOTA_PATH, REVOKED_PATH].into_iter();
     let tops = tops.filter(|top| client.chroot().is_none() && backup.node(top).is_some());
-    let reserved: Vec<Archive<'_>> = tops.map(|top| reserved_subtree(backup, top)).collect();
+    let reserved: Result<Vec<_>, _> = tops.map(|top| reserved_subtree(backup, top)).collect();
+    let reserved = reserved.map_err(|error| ToolError::Failed(error.to_string()))?;
     let archives: Vec<&Archive<'_>> = [&contents.archive].into_iter().chain(&reserved).collect();
     check_rights(client, &archives).await?;
     let mut summary = Summary::default();
@@ -77,14 +78,33 @@ pub(super) async fn restore(
     Ok(())
 }
 
-fn reserved_subtree<'a>(backup: &'a DataTree, top: &str) -> Archive<'a> {
+fn reserved_subtree<'a>(backup: &'a DataTree, top: &str) -> Result<Archive<'a>, WriteError> {
     let mut archive = Contents::of(backup, None, top).archive;
     archive.ancestors.clear();
     for (path, entry) in &mut archive.entries {
         entry.original = None;
         entry.resets_acl = path != top;
     }
-    archive
+    repair_quotas(&mut archive)?;
+    Ok(archive)
+}
+
+/// Old servers stored malformed quotas, which current ones reject. Keeps the limits that were in
+/// effect, and leaves out quotas without a path.
+fn repair_quotas(archive: &mut Archive<'_>) -> Result<(), WriteError> {
+    let can_exist = |path: &str| check_quota_data(path, Some(b"")).is_ok();
+    let mut entries = std::mem::take(&mut archive.entries);
+    entries.retain(|path, _| ancestry(path).all(can_exist));
+    for (path, entry) in &mut entries {
+        let data = archive.load(entry.data)?;
+        if check_quota_data(path, data.as_deref()).is_err() {
+            let repaired = quota::Amounts::parse(&data.unwrap_or_default()).format();
+            say!("{}: malformed quota, restored as {repaired}", escape::whole(path));
+            entry.data = archive.store(Some(repaired.as_bytes()))?;
+        }
+    }
+    archive.entries = entries;
+    Ok(())
 }
 
 async fn compare<'a>(

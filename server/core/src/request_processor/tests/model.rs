@@ -80,6 +80,7 @@ impl Model {
             Operation::SetData { path, data: place, version } => {
                 let node = self.nodes.get_mut(path).ok_or(ErrorCode::NoNode)?;
                 access::check(&node.acl, Permissions::WRITE, identities)?;
+                crate::tree::check_quota_data(path, data(place).as_deref())?;
                 expect(node.stat.version, version)?;
                 node.stat.version += 1;
                 node.stat.mtime = self.time_ms;
@@ -128,6 +129,7 @@ impl Model {
         if parent.stat.ephemeral_owner != SessionId(0) {
             return Err(ErrorCode::NoChildrenForEphemerals);
         }
+        crate::tree::check_quota_data(&path, data.as_deref())?;
         let owner = if mode.is_ephemeral() { session_id } else { SessionId(0) };
         let stat = Stat {
             czxid: self.zxid,
