@@ -113,7 +113,9 @@ impl SharedState {
         let (per_address_max, total_max) =
             (config.connections_per_address_max, config.connections_max);
         let metrics = Arc::new(Metrics::default());
-        let limits = Arc::new(Limits::new(config.limits.clone(), Arc::clone(&metrics)));
+        let mut settings = config.limits.clone();
+        settings.multi_read.frame_length_max = config.frame_length_max;
+        let limits = Arc::new(Limits::new(settings, Arc::clone(&metrics)));
         database.watches.lock().limit_per_address(config.limits.watches_per_address);
         SharedState {
             connections: ConnectionRegistry::new(per_address_max, total_max, Arc::clone(&limits)),

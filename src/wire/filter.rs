@@ -9,7 +9,8 @@
 //!   and their entries.
 //! - Each of its events ends with an [`EventDetail`].
 //! - In a `multiRead`, `getData` of [`request_path`]`(PATH)` returns a [`Description`] of `PATH` as
-//!   its data, with an empty stat. With [`FOLLOW`], `PATH` is followed even if it does not exist.
+//!   its data, with an empty stat. With [`FOLLOW`], `PATH` is followed even if it does not exist,
+//!   and even if the request fails because it exceeds a limit.
 //! - `getChildren2` of [`changes_path`] returns an empty stat, and leaves out the readable children
 //!   whose data and children have not changed since a transaction. Other servers answer `NoNode`.
 //! - `checkWatches` of [`ATTRIBUTES_PATH`] makes a filtered watch report [`ACL_CHANGED`] and

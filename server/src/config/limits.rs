@@ -1,5 +1,7 @@
 //! The configured limits on what clients may use, with their defaults.
 
+use znodefs_core::tree::read_request::MultiReadLimits;
+
 /// The configured limits; 0 means no limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LimitSettings {
@@ -22,6 +24,8 @@ pub struct LimitSettings {
     /// Milliseconds that clients wait for a new leader (`quorum.holdClients`); 0 disconnects them
     /// at once.
     pub hold_ms: u64,
+    /// The limits of one `multiRead` (`multiRead.*`).
+    pub multi_read: MultiReadLimits,
 }
 
 /// The settings of a token bucket.
@@ -47,6 +51,7 @@ impl Default for LimitSettings {
             connections: Rate { tokens: 0, fill_count: 1, fill_ms: 1 },
             backups: Rate { tokens: 1, fill_count: 1, fill_ms: 0 },
             hold_ms: 2_000,
+            multi_read: MultiReadLimits::default(),
         }
     }
 }

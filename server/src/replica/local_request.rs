@@ -268,10 +268,11 @@ pub(crate) fn answer(
         read => {
             let identities = &request.identities;
             let reader = Reader { session_id: outbox.session_id, identities, room };
+            let limits = &connection.limits().settings.multi_read;
             let mut watch = None;
             let mut deletions = std::mem::take(&mut outbox.deletions);
             let replied = outbox.try_reply(request.xid, zxid, |out| {
-                let mut outcome = read_request::answer(tree, reader, read, out);
+                let mut outcome = read_request::answer_within(limits, tree, reader, read, out);
                 deletions.hide_recreated(read, &mut outcome);
                 watch = outcome.watch;
                 match outcome.needs_room {
@@ -285,6 +286,7 @@ pub(crate) fn answer(
             if let Some((path, kind)) = watch {
                 watches.add(path, watcher, kind);
             }
+            // Also after an error: mounts ignore the reply to a `multiRead` that only follows.
             follow(tree, watches, connection, request, read, outbox);
         }
     }

@@ -114,6 +114,15 @@ fn changes_in_a_large_directory_are_reported() {
     changes_during_an_outage_are_reported_afterwards(&mounts, || {});
 }
 
+/// The mount asks about the entries one by one, and follows their directories all the same.
+#[test]
+fn changes_are_reported_if_the_server_limits_batched_reads() {
+    for limit in ["multiRead.maxOps=1\n", "multiRead.maxResponseBytes=1\n"] {
+        let mounts = CutOff::new(Znoded::configured(limit, ""), "20s");
+        changes_during_an_outage_are_reported_afterwards(&mounts, || {});
+    }
+}
+
 fn a_watch_that_began_in_a_busy_directory_learns_of_missed_changes(mounts: &CutOff) {
     mounts.there.sh("mkdir d; for f in busy changed removed; do echo 1 > d/$f; done").ok();
     mounts.proxy.delay(Duration::from_millis(20));

@@ -3,6 +3,7 @@
 mod differential;
 mod filter;
 mod hidden;
+mod multi_read;
 mod quotas;
 mod sessions;
 mod watches;

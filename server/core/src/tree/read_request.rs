@@ -1,28 +1,23 @@
 //! Answers reads by writing directly into the buffer of the reply. No I/O.
 
+mod multi;
+
 use bytes::{BufMut, BytesMut};
 use znodefs_wire::acl::put_acl_list;
-use znodefs_wire::jute::{put_boolean, put_buffer, put_ustring};
+use znodefs_wire::jute::{put_buffer, put_ustring};
 use znodefs_wire::role::rule;
 use znodefs_wire::{Acl, ErrorCode, Permissions, SessionId, Zxid};
-use znodefs_wire::{Encode, OpCode, Request, Stat, filter};
+use znodefs_wire::{Encode, Request, Stat, filter};
 
 use super::access;
 use super::data_tree::{DataTree, NodeRef};
-use super::description::{self, describe};
 use super::listing::LISTED_AT_ONCE_MAX;
 use super::watch_manager::WatchKind;
 use crate::txn::Identity;
-
-/// The largest reply to a `multiRead` in bytes, because a request could read the same data
-/// thousands of times. Operations beyond it fail, except for the first one.
-const MULTI_READ_LENGTH_MAX: usize = 16 << 20;
+pub use multi::MultiReadLimits;
 
 /// The largest size of a record without data, children or other lists.
 const SMALL_LENGTH: usize = 128;
-
-/// The size of a failed operation in the reply to a `multiRead`.
-const FAILED_LENGTH: usize = 9 + 4;
 
 /// The result of a read. The record of the reply was appended only if there is no error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +72,17 @@ pub fn answer<'r>(
     request: &Request<'r>,
     out: &mut BytesMut,
 ) -> ReadOutcome<'r> {
+    answer_within(&MultiReadLimits::default(), tree, reader, request, out)
+}
+
+/// Like [`answer`], with the configured limits.
+pub fn answer_within<'r>(
+    limits: &MultiReadLimits,
+    tree: &DataTree,
+    reader: Reader<'_>,
+    request: &Request<'r>,
+    out: &mut BytesMut,
+) -> ReadOutcome<'r> {
     let start = out.len();
     let (result, watch) = match *request {
         Request::Exists { path, watch } => {
@@ -106,6 +112,7 @@ pub fn answer<'r>(
             let sets = watch && result.is_ok();
             (result, sets.then_some((path, WatchKind::Children)))
         }
+        Request::MultiRead(ref reads) => (multi::answer(limits, tree, reader, reads, out), None),
         ref other => (answer_unwatched(tree, reader, other, out), None),
     };
     let (error, needs_room) = match result {
@@ -119,7 +126,7 @@ pub fn answer<'r>(
     ReadOutcome { error, needs_room, watch }
 }
 
-/// Returns the largest possible length of the record in bytes.
+/// Returns the largest possible length of the record of [`answer`] in bytes.
 pub fn length_max(tree: &DataTree, reader: Reader<'_>, request: &Request<'_>) -> usize {
     let of = |path: &str, length: fn(NodeRef<'_>) -> usize| tree.node(path).map_or(0, length);
     SMALL_LENGTH
@@ -130,22 +137,11 @@ pub fn length_max(tree: &DataTree, reader: Reader<'_>, request: &Request<'_>) ->
             }
             Request::GetAcl { path } => of(path, |node| access::encoded_length(node.acl())),
             Request::GetEphemerals { .. } => tree.ephemerals_length(reader.session_id),
-            Request::MultiRead(operations) => multi_read_length(tree, reader, operations),
+            Request::MultiRead(reads) => {
+                multi::length(&MultiReadLimits::default(), tree, reader, reads)
+            }
             _ => 0,
         }
-}
-
-fn multi_read_length(tree: &DataTree, reader: Reader<'_>, operations: &[Request<'_>]) -> usize {
-    let mut lengths = operations.iter().map(|operation| match operation {
-        Request::GetChildren { .. } => length_max(tree, reader, operation).min(LISTED_AT_ONCE_MAX),
-        Request::GetData { path, .. } if filter::znode_of(path).is_some() => {
-            SMALL_LENGTH + description::LENGTH_MAX
-        }
-        _ => length_max(tree, reader, operation),
-    });
-    let first = lengths.next().unwrap_or_default();
-    let total = first + lengths.sum::<usize>();
-    total.min(first.max(MULTI_READ_LENGTH_MAX) + operations.len() * FAILED_LENGTH)
 }
 
 fn answer_unwatched(
@@ -167,7 +163,6 @@ fn answer_unwatched(
             out.put_i32(number as i32);
             Ok(())
         }
-        Request::MultiRead(operations) => multi_read(tree, reader, operations, out),
         Request::WhoAmI => {
             let has_role = reader.identities.iter().any(|identity| identity.role().is_some());
             out.put_i32(reader.identities.len() as i32 + i32::from(has_role));
@@ -218,25 +213,6 @@ fn get_data(node: NodeRef<'_>, reader: Reader<'_>, out: &mut BytesMut) -> Result
     reader.check_reply_length(node.data().map_or(0, <[u8]>::len))?;
     put_buffer(out, node.data());
     node.stat().encode(out);
-    Ok(())
-}
-
-/// Answers the request of a filtered watch's client about a znode.
-fn get_description(
-    found: Result<NodeRef<'_>, ReadError>,
-    reader: Reader<'_>,
-    out: &mut BytesMut,
-) -> Result<(), ReadError> {
-    let node = match found {
-        Err(ReadError::Code(ErrorCode::NoNode)) => None,
-        found => Some(found?),
-    };
-    let is_admin = |acl: &[Acl]| access::is_allowed(acl, Permissions::ADMIN, reader.identities);
-    let mut data = BytesMut::new();
-    describe(node, is_admin).encode(&mut data);
-    reader.check_reply_length(data.len())?;
-    put_buffer(out, Some(&data));
-    Stat::default().encode(out);
     Ok(())
 }
 
@@ -310,66 +286,4 @@ fn get_ephemerals(tree: &DataTree, session_id: SessionId, prefix: &str, out: &mu
         }
     }
     out[start..start + 4].copy_from_slice(&count.to_be_bytes());
-}
-
-fn multi_read(
-    tree: &DataTree,
-    reader: Reader<'_>,
-    operations: &[Request<'_>],
-    out: &mut BytesMut,
-) -> Result<(), ReadError> {
-    let put_header = |out: &mut BytesMut, op_code: i32, done: bool, error: i32| {
-        out.put_i32(op_code);
-        put_boolean(out, done);
-        out.put_i32(error);
-    };
-    let mut checked = access::CheckedLists::default();
-    let mut readable = |path: &str| {
-        let node = tree.node(path).ok_or(ErrorCode::NoNode)?;
-        checked.check(node.acl(), Permissions::READ, reader.identities)?;
-        Ok(node)
-    };
-    let first = out.len();
-    for operation in operations {
-        let start = out.len();
-        let length = start - first;
-        // The total length is computed only if an operation exceeds the available space.
-        let allowed = match operation {
-            Request::GetChildren { .. } => {
-                MULTI_READ_LENGTH_MAX.min(length.saturating_add(LISTED_AT_ONCE_MAX))
-            }
-            _ if length == 0 => usize::MAX,
-            _ => MULTI_READ_LENGTH_MAX,
-        };
-        let room = reader.room.min(allowed).saturating_sub(length);
-        let one = Reader { room, ..reader };
-        put_header(out, operation.op_code() as i32, false, 0);
-        let result = match (operation.op_code(), operation) {
-            (OpCode::GetData, Request::GetData { path, .. }) => match filter::znode_of(path) {
-                Some(znode) => get_description(readable(znode), one, out),
-                None => readable(path).and_then(|node| get_data(node, one, out)),
-            },
-            (OpCode::GetChildren, Request::GetChildren { path, .. }) => {
-                readable(path).and_then(|node| get_children(node, one, out)).map(|_| ())
-            }
-            // The decoder accepts only these two.
-            _ => Err(ErrorCode::Unimplemented.into()),
-        };
-        let error = match result {
-            Ok(()) => continue,
-            Err(ReadError::Code(code)) => code,
-            Err(ReadError::NeedsRoom(more)) if length.saturating_add(more) > allowed => {
-                ErrorCode::ThrottledOp
-            }
-            Err(ReadError::NeedsRoom(_)) => {
-                let length = SMALL_LENGTH + multi_read_length(tree, reader, operations);
-                return Err(ReadError::NeedsRoom(length));
-            }
-        };
-        out.truncate(start);
-        put_header(out, -1, false, error.code());
-        out.put_i32(error.code());
-    }
-    put_header(out, -1, true, -1);
-    Ok(())
 }

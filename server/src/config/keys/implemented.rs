@@ -225,6 +225,19 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         "Maximum length of a request in bytes, up to 33554432. Default: 1048575",
     ),
     number(
+        "multiRead.maxOps",
+        ANY,
+        |d, count| d.config.limits.multi_read.operations_max = count.max(0) as usize,
+        "Operations of a multiRead; 0 or less for no limit. Default: 0, unlike ZooKeeper",
+    ),
+    number(
+        "multiRead.maxResponseBytes",
+        (i64::MIN, i64::MAX),
+        |d, bytes| d.config.limits.multi_read.content_length_max = bytes.max(0) as usize,
+        "Bytes of values and names in the reply to a multiRead; 0 or less for no limit. Default: 0, \
+         unlike ZooKeeper",
+    ),
+    number(
         "globalOutstandingLimit",
         ANY,
         |d, count| d.config.outstanding_max = count.max(1) as usize,
