@@ -1,6 +1,9 @@
 //! Parses and formats the members of an ensemble: `server.N=host:quorum:election[:role];client`,
 //! and the groups of a hierarchical quorum. `/zookeeper/config`, `reconfig` requests and
 //! configuration files share this format. No I/O, no name resolution.
+//!
+//! Since ZooKeeper 3.10, a line may end with a second client address, for TLS. It is not part of a
+//! [`Member`], and so never enters a stored configuration: replicas before 0.7 could not parse it.
 
 mod groups;
 
@@ -103,14 +106,15 @@ pub struct Member {
     pub vote: Option<GroupVote>,
 }
 
-const EXPECTED: &str =
-    "expected HOST:QUORUM_PORT:ELECTION_PORT[:participant|observer][;[CLIENT_HOST:]CLIENT_PORT]";
+const EXPECTED: &str = "expected HOST:QUORUM_PORT:ELECTION_PORT[:participant|observer]\
+                        [;[CLIENT_HOST:]CLIENT_PORT][;[TLS_HOST:]TLS_PORT]";
 
 impl Member {
-    /// Parses the value of a `server.N` line.
+    /// Parses the value of a `server.N` line. It checks the address for TLS, which only
+    /// [`secure_address`] returns.
     pub fn parse(server_id: ServerId, value: &str) -> Result<Member, String> {
         let (replica_part, client_part) = match value.split_once(';') {
-            Some((replica, client)) => (replica, Some(client.trim())),
+            Some((replica, client)) => (replica, Some(client)),
             None => (value, None),
         };
         let mut role = MemberRole::Participant;
@@ -128,7 +132,7 @@ impl Member {
             };
             addresses.push((host.to_string(), parse_port(quorum)?, parse_port(election)?));
         }
-        let client_address = client_part.map(parse_client_address).transpose()?;
+        let [client_address, _] = client_part.map_or(Ok([None, None]), parse_client_addresses)?;
         Ok(Member { server_id, addresses, role, client_address, vote: None })
     }
 
@@ -166,6 +170,12 @@ impl fmt::Display for Member {
             Some(client) => write!(f, ";{}:{}", bracketed(&client.host), client.port),
         }
     }
+}
+
+/// Returns the address for clients with TLS in a valid `server.N` line, or in its value.
+pub fn secure_address(line: &str) -> Option<HostPort> {
+    let [_, secure] = parse_client_addresses(line.split_once(';')?.1).ok()?;
+    secure
 }
 
 /// Parses a `server.N=…` line.
@@ -302,6 +312,18 @@ fn parse_port(text: &str) -> Result<u16, String> {
     }
 }
 
+/// Parses `PLAIN` or `PLAIN;TLS`, of which one may be empty.
+fn parse_client_addresses(text: &str) -> Result<[Option<HostPort>; 2], String> {
+    let (plain, secure) = text.split_once(';').unwrap_or((text, ""));
+    let parse = |text: &str| {
+        Some(text.trim()).filter(|text| !text.is_empty()).map(parse_client_address).transpose()
+    };
+    match [parse(plain)?, parse(secure)?] {
+        [None, None] => Err(EXPECTED.into()),
+        addresses => Ok(addresses),
+    }
+}
+
 fn parse_client_address(text: &str) -> Result<HostPort, String> {
     match split_host(text) {
         Some((host, port)) => Ok(HostPort { host: host.into(), port: parse_port(port)? }),
@@ -333,6 +355,19 @@ mod tests {
         let port_only = member("h:1:2;2181");
         assert_eq!(port_only.client_address.unwrap().host, "0.0.0.0");
         assert_eq!(member("a:1:2|b:3:4;5").addresses.len(), 2);
+    }
+
+    #[test]
+    fn the_address_for_tls_is_not_part_of_a_member() {
+        for (value, stored, secure) in [
+            ("h:1:2;3;4", "h:1:2:participant;0.0.0.0:3", Some(("0.0.0.0", 4))),
+            ("h:1:2:observer;;[::1]:4", "h:1:2:observer", Some(("::1", 4))),
+            ("h:1:2;a:3;", "h:1:2:participant;a:3", None),
+        ] {
+            assert_eq!(member(value).to_string(), stored);
+            let secure = secure.map(|(host, port)| HostPort { host: host.into(), port });
+            assert_eq!(secure_address(value), secure);
+        }
     }
 
     #[test]
@@ -388,6 +423,9 @@ mod tests {
             "h:1:x",
             "h:1:2;x",
             "h:1:2;",
+            "h:1:2;;",
+            "h:1:2;3;x",
+            "h:1:2;3;4;5",
         ] {
             let message = Member::parse(ServerId(1), value).unwrap_err();
             assert!(message.contains("expected"), "{value}: {message}");

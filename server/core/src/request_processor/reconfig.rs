@@ -4,7 +4,9 @@
 
 use bytes::Bytes;
 use tracing::{info, warn};
-use znodefs_wire::membership::{Member, conflict, member_lines, parse_line, parse_members};
+use znodefs_wire::membership::{
+    Member, conflict, member_lines, parse_line, parse_members, secure_address,
+};
 use znodefs_wire::{ErrorCode, Permissions, SessionId, Zxid};
 
 use super::{EpochUsedUp, RequestContext, RequestProcessor};
@@ -95,6 +97,13 @@ impl RequestProcessor {
             return Err(ErrorCode::NewConfigNoQuorum);
         }
         permitted?;
+        let requested = parts(request.new_members.or(request.joining)).flat_map(str::lines);
+        for line in requested.filter(|line| secure_address(line).is_some()) {
+            warn!(
+                line,
+                "the address for TLS is not stored: a member opens the one in its own zoo.cfg"
+            );
+        }
         let lines = member_lines(&members);
         info!(
             members = %lines.trim().replace('\n', ", "), zxid = %context.zxid,

@@ -1,12 +1,13 @@
 //! A configuration under construction. Holds values that depend on each other until the whole file
 //! is read. Reads `myid`, and nothing else.
 
+use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use znodefs::wire::membership::{
-    GroupLines, HostPort, Member, MemberRole, conflict, is_any_address,
+    GroupLines, HostPort, Member, MemberRole, ServerId, conflict, is_any_address, secure_address,
 };
 
 use super::authentication_draft::AuthenticationDraft;
@@ -26,6 +27,8 @@ pub(crate) struct ConfigDraft {
     pub(super) client_port: Option<u16>,
     pub(super) peer_type: Option<MemberRole>,
     groups: GroupLines,
+    /// The addresses for TLS in the server lines.
+    secure_addresses: HashMap<ServerId, HostPort>,
     pub(super) peer_timeout: Option<Duration>,
     pub(super) session_timeout_min: Option<Duration>,
     pub(super) session_timeout_max: Option<Duration>,
@@ -33,7 +36,7 @@ pub(crate) struct ConfigDraft {
     pub(super) requests_max: usize,
     pub(super) purge: PurgePolicy,
     /// `None` if not set; zero disables purging.
-    pub(super) purge_interval_hours: Option<u64>,
+    pub(super) purge_interval: Option<Duration>,
     pub(super) admin_enabled: bool,
     pub(super) admin_address: SocketAddr,
     pub(super) metrics_enabled: bool,
@@ -59,12 +62,13 @@ impl Default for ConfigDraft {
             client_port: None,
             peer_type: None,
             groups: GroupLines::default(),
+            secure_addresses: HashMap::new(),
             peer_timeout: None,
             session_timeout_min: None,
             session_timeout_max: None,
             requests_max: 0,
             purge: PurgePolicy::DEFAULT,
-            purge_interval_hours: None,
+            purge_interval: None,
             admin_enabled: false,
             // Unlike ZooKeeper's, not on all addresses: it exposes too much.
             admin_address: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8080),
@@ -101,6 +105,7 @@ impl ConfigDraft {
             return Err(format!("{conflict}: expected a separate port for each purpose"));
         }
         self.config.members.push(member);
+        self.secure_addresses.extend(secure_address(&property.value).map(|it| (server_id, it)));
         Ok(())
     }
 
@@ -116,6 +121,9 @@ impl ConfigDraft {
             return Err(missing(file, "dataDir", "add dataDir=DIRECTORY"));
         }
         self.finish_limits(file)?;
+        self.finish_quorum_tls(file)?;
+        self.finish_members(file)?;
+        self.finish_secure_address(file)?;
         let mut authentication = std::mem::take(&mut self.authentication);
         if self.client_tls.unified || self.client_tls.port.is_some() {
             authentication.enable("x509");
@@ -129,8 +137,6 @@ impl ConfigDraft {
         authentication
             .finish(&mut self.config)
             .map_err(|(key, reason)| contradiction(file, format!("{key}: {reason}")))?;
-        self.finish_quorum_tls(file)?;
-        self.finish_members(file)?;
         // A standalone ZooKeeper ignores localSessionsEnabled, so it allows ephemeral znodes.
         self.config.local_session_upgrades |= !self.config.is_member();
         let client_port = self.finish_addresses(file)?;
@@ -185,12 +191,10 @@ impl ConfigDraft {
         if config.snapshot_log_bytes == u64::MAX && config.snapshot_txns == 0 {
             config.snapshot_txns = 100_000;
         }
-        config.purge = match self.purge_interval_hours {
+        config.purge = match self.purge_interval {
             None => Some(self.purge),
-            Some(0) => None,
-            Some(hours) => {
-                Some(PurgePolicy { interval: Duration::from_secs(hours * 3600), ..self.purge })
-            }
+            Some(Duration::ZERO) => None,
+            Some(interval) => Some(PurgePolicy { interval, ..self.purge }),
         };
         Ok(())
     }
@@ -253,6 +257,26 @@ impl ConfigDraft {
         }
         // Container images write 0.0.0.0 in a replica's own line.
         config.quorum_listen_on_all_ips |= line.has_wildcard();
+        Ok(())
+    }
+
+    /// Applies the address for TLS in this replica's line as if it were `secureClientPort` and
+    /// `secureClientPortAddress`.
+    fn finish_secure_address(&mut self, file: &str) -> Result<(), ConfigError> {
+        let own = self.config.server_id;
+        let Some(HostPort { host, port }) = self.secure_addresses.remove(&own) else {
+            return Ok(());
+        };
+        let tls = &mut self.client_tls;
+        if let Some(other) = tls.port.replace(port).filter(|other| *other != port) {
+            let reason = format!(
+                "secureClientPort is {other}, but server.{own} has the port {port} for TLS: remove \
+                 one of them"
+            );
+            return Err(contradiction(file, reason));
+        }
+        // The narrower address wins: it restricts who can connect.
+        tls.host = tls.host.take().filter(|host| !is_any_address(host)).or(Some(host));
         Ok(())
     }
 

@@ -63,7 +63,7 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         "secureClientPort",
         (-1, u16::MAX as i64),
         |d, port| d.client_tls.port = (port > 0).then_some(port as u16),
-        "Port for clients with TLS. Default: none",
+        "Port for clients with TLS. Default: that in the replica's server.N line, or none",
     ),
     text(
         "secureClientPortAddress",
@@ -91,7 +91,7 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
     // The ensemble.
     text(
         "server.*",
-        "HOST:QUORUM_PORT:ELECTION_PORT[:ROLE][;[CLIENT_HOST:]CLIENT_PORT]",
+        "HOST:QUORUM_PORT:ELECTION_PORT[:ROLE][;[[CLIENT_HOST:]CLIENT_PORT][;[TLS_HOST:]TLS_PORT]]",
         ConfigDraft::add_member,
         "Member N of the ensemble; ROLE is participant or observer",
     ),
@@ -341,11 +341,11 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         |d, count| d.purge.snapshots_kept = count.max(3) as usize,
         "Snapshots to keep, at least 3. Default: 3",
     ),
-    number(
+    text(
         "autopurge.purgeInterval",
-        ANY,
-        |d, hours| d.purge_interval_hours = Some(hours.max(0) as u64),
-        "Hours between purges of old snapshots and logs; 0 disables them. Default: after each snapshot",
+        "hours, or a number with the unit ms, s, m, h or d",
+        |d, p| super::values::interval(&p.value).map(|time| d.purge_interval = Some(time)),
+        "Time between purges of old snapshots and logs; 0 disables them. Default: after each snapshot",
     ),
     number(
         "history.retainHours",

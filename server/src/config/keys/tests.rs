@@ -69,6 +69,35 @@ fn special_numbers_mean_the_same_as_in_zookeeper() {
 }
 
 #[test]
+fn the_interval_of_purges_may_have_a_unit() {
+    let purge =
+        |value: &str| load(&format!("autopurge.purgeInterval={value}\n")).map(|it| it.config.purge);
+    for (value, seconds) in
+        [("2000ms", 2), ("30S", 30), ("30m", 1800), ("2h", 7200), ("1d", 86_400)]
+    {
+        assert_eq!(purge(value).unwrap().unwrap().interval, Duration::from_secs(seconds));
+    }
+    assert_eq!([purge("0m").unwrap(), purge("-1d").unwrap()], [None, None]);
+    for value in ["", "m", "1.5h", "30 m", "1w", "1h30m"] {
+        assert!(purge(value).unwrap_err().to_string().contains("ms, s, m, h or d"), "{value}");
+    }
+}
+
+#[test]
+fn the_own_server_line_may_name_the_address_for_tls() {
+    let start = "dataDir=/nonexistent\nssl.keyStore.location=/k\nssl.trustStore.location=/t\n";
+    let load =
+        |rest: &str| interpreted(&format!("{start}server.1=h:1:2;{rest}")).map(|it| it.config);
+    assert_eq!(load("3;4").unwrap().client_ports(), (3, 4));
+    assert_eq!(load(";4").unwrap().client_ports(), (-1, 4));
+    for rest in [";127.0.0.1:4\nsecureClientPort=4", ";4\nsecureClientPortAddress=127.0.0.1"] {
+        assert_eq!(load(rest).unwrap().client_address, "127.0.0.1:4".parse().unwrap());
+    }
+    let message = load("3;4\nsecureClientPort=5").unwrap_err().to_string();
+    assert!(message.contains("secureClientPort is 5, but server.1 has the port 4"), "{message}");
+}
+
+#[test]
 fn purging_uses_the_default_unless_it_is_configured() {
     for off in ["0", "-1"] {
         assert_eq!(config(&format!("autopurge.purgeInterval={off}\n")).purge, None);
@@ -128,6 +157,11 @@ fn unsupported_security_settings_are_rejected() {
         "quorum.auth.enableSasl=true",
         "quorum.auth.serverRequireSasl=TRUE",
         "admin.forceHttps=true",
+        "metricsProvider.httpsPort=7443",
+        "metricsProvider.ssl.need.client.auth=true",
+        "ssl.server.trustStore.location=/t.pem",
+        "ssl.quorum.server.trustStore.location=/t.pem",
+        "ssl.quorum.client.keyStore.location=/k.pem",
         "throttled_op_wait_time=100",
         "connectionMaxTokens=10",
         "security.auth_to_local=RULE:[1:$1]",

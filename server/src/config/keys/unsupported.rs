@@ -13,6 +13,10 @@ const NEVER: &[&str] = &[""];
 const NO_QUORUM_SASL: &str = "SASL between replicas is not supported; use sslQuorum=true instead";
 const NO_ADMIN_TLS: &str = "TLS for the admin server is not supported; remove the line, and \
                             keep admin.serverAddress=127.0.0.1";
+const NO_METRICS_TLS: &str = "TLS for metrics is not supported; remove the line, and restrict \
+                              metricsProvider.httpHost";
+const ONE_QUORUM_STORE: &str = "not supported; use ssl.quorum.keyStore.location and \
+                                ssl.quorum.trustStore.location, which apply in both directions";
 const NO_WAIT_LIMIT: &str =
     "not supported; use globalOutstandingLimit, which delays requests instead";
 const NO_SYNC_LIMIT: &str = "no effect: the leader synchronizes all learners at the same time";
@@ -22,11 +26,30 @@ pub(super) static UNSUPPORTED: &[Setting] = &[
     // Client connections and authentication.
     ignored("ssl.quorum.allowReverseDnsLookup", "Whether certificates may match a looked-up name"),
     ignored("ssl.quorum.handshakeDetectionTimeoutMillis", "Time to tell TLS from plain text"),
+    rejected(
+        "ssl.quorum.client.keyStore.*",
+        NEVER,
+        ONE_QUORUM_STORE,
+        "Key for outgoing connections",
+    ),
+    rejected(
+        "ssl.quorum.server.trustStore.*",
+        NEVER,
+        ONE_QUORUM_STORE,
+        "Authorities for incoming connections",
+    ),
     rejected("ssl.quorum.*", NEVER, "not supported", "Other details of TLS between replicas"),
     ignored("ssl.allowReverseDnsLookup", "Whether certificates may match a looked-up name"),
     ignored("ssl.handshakeDetectionTimeoutMillis", "Time to tell TLS from plain text"),
     ignored("ssl.sslProvider", "Java's implementation of TLS"),
     ignored("ssl.tcnative.*", "Details of OpenSSL in Java"),
+    ignored("ssl.client.keyStore.*", "Key of the Java client"),
+    rejected(
+        "ssl.server.trustStore.*",
+        NEVER,
+        "not supported; use ssl.trustStore.location, with which a replica verifies its clients",
+        "Authorities with which a server verifies its clients",
+    ),
     rejected("ssl.*", NEVER, "not supported", "Other details of TLS for clients"),
     warned(
         "fips-mode",
@@ -88,6 +111,13 @@ pub(super) static UNSUPPORTED: &[Setting] = &[
     ),
     // Auditing, metrics and the admin server.
     ignored("audit.*", "Java class that writes the audit log"),
+    rejected(
+        "metricsProvider.httpsPort",
+        &["", "-1"],
+        NO_METRICS_TLS,
+        "Port for Prometheus with TLS",
+    ),
+    rejected("metricsProvider.ssl.*", OFF, NO_METRICS_TLS, "Keys and checks of that port"),
     ignored("metricsProvider.*", "Other details of the exported metrics"),
     rejected("admin.forceHttps", OFF, NO_ADMIN_TLS, "Whether the admin server needs TLS"),
     rejected(
@@ -175,6 +205,8 @@ pub(super) static UNSUPPORTED: &[Setting] = &[
     ignored("advancedFlowControlEnabled", "Flow control of Netty"),
     ignored("serverCnxnFactory", "Java class that accepts clients"),
     ignored("clientCnxnSocket", "Java class of the client"),
+    ignored("hostProvider.*", "How the Java client finds servers in DNS"),
+    ignored("shuffleDnsResponse", "Whether the Java client tries a name's addresses at random"),
     ignored("netty.*", "Details of Netty"),
     ignored("nio.*", "Threads for client connections"),
     ignored("jute.maxbuffer.extrasize", "Space for data that the server adds to a request"),
@@ -210,6 +242,7 @@ pub(super) static UNSUPPORTED: &[Setting] = &[
     ),
     ignored("quorum.cnxn.threads.size", "Threads for connections of replicas"),
     ignored("multiAddress.*", "Whether a server.N line may have several addresses; always allowed"),
+    ignored("test.allowDiscontinuousProposals", "Whether ZooKeeper's tests may skip zxids"),
     ignored("commitProcessor.*", "Threads and batches of the commit processor"),
     // The disk.
     warned(

@@ -52,6 +52,20 @@ pub(super) fn milliseconds(value: &str) -> Result<Duration, String> {
         .ok_or_else(|| format!("expected a number of milliseconds from 1 to {}", i32::MAX))
 }
 
+/// Parses a number of hours, or a number with a unit (`Time.parseTimeInterval`). A negative time
+/// becomes zero.
+pub(super) fn interval(value: &str) -> Result<Duration, String> {
+    const HOUR_MS: u64 = 3_600_000;
+    let units =
+        [("", HOUR_MS), ("ms", 1), ("s", 1000), ("m", 60_000), ("h", HOUR_MS), ("d", 24 * HOUR_MS)];
+    let value = value.to_ascii_lowercase();
+    let found = units.into_iter().find_map(|(unit, ms)| {
+        let count = number(value.strip_suffix(unit)?, ANY).ok()?;
+        Some(Duration::from_millis(count.max(0) as u64 * ms))
+    });
+    found.ok_or_else(|| "expected a number of hours, or one with a unit: ms, s, m, h or d".into())
+}
+
 /// Describes syntax of other formats that has become part of a value.
 pub(super) fn stray_syntax(value: &str) -> Option<&'static str> {
     if value.contains(['#', '!']) {

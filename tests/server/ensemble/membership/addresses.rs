@@ -1,12 +1,16 @@
-//! A member's own address: a wildcard in its file, and a host name that resolves slowly.
+//! A member's own address: a wildcard in its file, a port for TLS, and a host name that resolves slowly.
 
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
 
 use nix::sys::stat::Mode;
+use znodefs_tests::certificates::replace;
 use znodefs_tests::ensemble::SERVICE_LIMIT;
 use znodefs_tests::server::is_serving;
-use znodefs_tests::{Directory, Ensemble, WireClient, binary, free_port, wait_for, wait_until};
+use znodefs_tests::{
+    Authority, Directory, Ensemble, LastRelease, WireClient, binary, free_port, wait_for,
+    wait_until,
+};
 
 use super::reconfig::{settings, znode};
 
@@ -53,6 +57,42 @@ fn the_first_leader_stores_the_host_by_which_the_others_know_it() {
         let stored = znode(&ensemble.connect_string(), &["config"]).ok();
         assert_eq!(stored.matches("=127.0.0.1:").count(), 3, "{stored}");
     }
+}
+
+#[test]
+fn a_file_of_zookeeper_3_10_opens_the_port_for_tls_and_the_last_release_can_follow() {
+    let Some(release) = LastRelease::find() else { return };
+    let (directory, authority) = (Directory::new(), Authority::new("authority"));
+    let (ca, key) = (directory.join("ca.pem"), directory.join("key.pem"));
+    replace(&ca, authority.pem());
+    replace(&key, &authority.key_store("member", "127.0.0.1"));
+    let (ca, key) = (ca.display().to_string(), key.display().to_string());
+    let mut ensemble = Ensemble::configure(3, 0, &settings());
+    let plain = [1, 2].map(|id| ensemble.line(id).to_string());
+    let secure = [1, 2].map(|_| format!("127.0.0.1:{}", free_port()));
+    let lines = [0, 1].map(|index| format!("{};{}", plain[index], secure[index]));
+    for (id, line) in (1..).zip(&lines) {
+        ensemble.set_line_without_client_address(id, line);
+        let stores = format!("ssl.keyStore.location={key}\nssl.trustStore.location={ca}\n");
+        ensemble.set_settings(id, &format!("{stores}autopurge.purgeInterval=30m\n"));
+    }
+    [1, 2].into_iter().for_each(|id| ensemble.start_member_with(id, &["--initialize"]));
+    [1, 2].into_iter().for_each(|id| ensemble.wait_until_serving(id));
+    (1..).zip(&plain).for_each(|(id, line)| ensemble.set_line(id, line));
+    ensemble.set_program(release.binary("znoded"), Vec::new());
+    ensemble.start_member(3);
+    ensemble.wait_until_serving(3);
+
+    let stored = znode(&ensemble.address(3), &["reconfig", "--add", &lines[0]]).ok();
+    for address in &secure {
+        assert!(!stored.contains(address), "{stored}");
+        znode(address, &["--tls-ca", &ca, "--tls-cert", &key, "ls", "/"]).ok();
+    }
+    let leader = ensemble.leader();
+    assert!(ensemble.log_text(leader).contains("the address for TLS is not stored"));
+    ensemble.kill(leader);
+    ensemble.leader();
+    assert!(!ensemble.log_text(3).contains("invalid configuration"));
 }
 
 #[test]

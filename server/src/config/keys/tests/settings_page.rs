@@ -9,7 +9,7 @@ use crate::config::keys::*;
 const HEAD: &str = "\
 # Settings
 
-Every key of `zoo.cfg` that ZooKeeper 3.9 documents, and those that only `znoded` has, with their effect in `znoded`. A key can also be
+Every key of `zoo.cfg` that ZooKeeper 3.10 documents, and those that only `znoded` has, with their effect in `znoded`. A key can also be
 written with the prefix `zookeeper.`, as for a Java system property. An unknown key is a warning; an invalid value stops the start, with the
 file, the line and the expected value. A boolean is `true` or `false`.
 
