@@ -4,10 +4,14 @@ mod changes;
 mod random;
 mod witnesses;
 
+use std::time::Duration;
+
 use nix::sys::signal::Signal;
+use znodefs::wire::Request;
+use znodefs::{Acl, ErrorCode};
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::restarts::settle;
-use znodefs_tests::{Background, LastRelease, Production, Server};
+use znodefs_tests::{Background, LastRelease, Production, Server, wait_until};
 
 /// Returns an ensemble with the additional hosts ci (a writer in the group deploy), db1 (db), and
 /// app1 and app2 (app).
@@ -43,6 +47,26 @@ fn access(production: &Production, path: &str) -> [String; 2] {
         let admitted = hosts.filter(|host| production.host(host).sh(&script).code == 0);
         admitted.collect::<Vec<_>>().join(" ")
     })
+}
+
+#[test]
+fn the_leader_logs_why_it_rejects_the_acl_of_a_client() {
+    let mut production = with_groups();
+    add_rule(&production, "/kafka", "--read db --write deploy");
+    let ci = production.host("ci");
+    ci.sh("znode create /kafka/brokers x --acl auth::cdrwa").fails("/kafka");
+    ci.sh("znode create /kafka/config x").ok();
+    let (path, acl) = ("/kafka/config", Acl::parse_list("auth::cdrwa").expect("an ACL"));
+    let set = production.client_of("ci").call(&Request::SetAcl { path, acl, version: -1 });
+    assert_eq!(set, Err(ErrorCode::NoAuth));
+    let ensemble = &production.ensemble;
+    for path in ["/kafka/brokers", "/kafka/config"] {
+        let parts = [&format!("path={path} "), "rule=/kafka ", "CN=ci", "zookeeper.set.acl=false"];
+        wait_until("the log has the reason", Duration::from_secs(20), || {
+            let logs: String = ensemble.ids().into_iter().map(|id| ensemble.log_text(id)).collect();
+            logs.lines().any(|line| parts.iter().all(|part| line.contains(part)))
+        });
+    }
 }
 
 #[test]

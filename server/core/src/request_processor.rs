@@ -32,6 +32,7 @@ use outstanding::OutstandingChanges;
 pub use reconfig::EnsembleView;
 use reconfig::Reconfiguration;
 pub use roles::role_may_change;
+use rules::Refusals;
 pub use sessions::SessionOwner;
 use sessions::Sessions;
 use size::SizeLimit;
@@ -100,6 +101,7 @@ pub struct RequestProcessor {
     checked: CheckedLists,
     /// When the last warning about a quota was logged.
     quota_warned_ms: i64,
+    refusals: Refusals,
 }
 
 /// The input of all checks of a request.
@@ -113,6 +115,14 @@ struct RequestContext<'a> {
     owner: SessionOwner,
     /// A creation first raises its parent's counter to this value; see [`path::COUNTER_NAME`].
     counter_min: i32,
+}
+
+impl<'a> RequestContext<'a> {
+    /// Returns the subject of the client's certificate, or else its address.
+    fn host(&self) -> &'a str {
+        let find = |scheme| self.identities.iter().find(|identity| identity.scheme == scheme);
+        find("x509").or_else(|| find("ip")).map_or("", |identity| &identity.id)
+    }
 }
 
 impl RequestProcessor {
@@ -131,6 +141,7 @@ impl RequestProcessor {
             expansion_left: 0,
             checked: CheckedLists::default(),
             quota_warned_ms: i64::MIN,
+            refusals: Refusals::default(),
         }
     }
 

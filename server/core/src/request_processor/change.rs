@@ -287,7 +287,7 @@ impl RequestProcessor {
         let mut node = self.node(context, path)?;
         self.permit(context, path, &node.acl, Permissions::ADMIN)?;
         node.aversion = next_version(node.aversion, version)?;
-        let acl = changed_acl(context, path, &node, acl)?;
+        let acl = changed_acl(&mut self.refusals, context, path, &node, acl)?;
         let old_size = node.size(path);
         node.acl = acl.clone();
         let aversion = node.aversion;

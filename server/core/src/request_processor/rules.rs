@@ -18,6 +18,46 @@ use super::{RequestContext, RequestProcessor};
 use crate::tree::{OwnerKind, access};
 use crate::txn::Identity;
 
+/// The most warnings about refused ACLs in each [`WARNING_PERIOD_MS`].
+const WARNINGS_MAX: u32 = 10;
+const WARNING_PERIOD_MS: i64 = 60_000;
+
+/// Logs why an ACL was refused. Its client has every permission that the request needs, so `NoAuth`
+/// alone misleads.
+#[derive(Debug, Default)]
+pub(super) struct Refusals {
+    period: i64,
+    warnings: u32,
+}
+
+impl Refusals {
+    /// Returns the error for the ACL `asked`, which contradicts the rule's ACL `ruled`.
+    fn refuse(
+        &mut self,
+        context: &RequestContext<'_>,
+        path: &str,
+        ruled: &[Acl],
+        asked: &[Acl],
+    ) -> ErrorCode {
+        let period = context.time_ms / WARNING_PERIOD_MS;
+        if period != self.period {
+            *self = Refusals { period, warnings: 0 };
+        }
+        if self.warnings < WARNINGS_MAX {
+            self.warnings += 1;
+            tracing::warn!(
+                host = %context.host(),
+                %path,
+                rule = %rule::top_of(ruled).unwrap_or_default(),
+                acl = %Acl::format_list(&Acl::without_hashes(asked)),
+                "rejected an ACL that differs from the access rule (let the client set no ACLs, as \
+                 with Kafka's zookeeper.set.acl=false, or remove the rule with `znode access --remove`)"
+            );
+        }
+        ErrorCode::NoAuth
+    }
+}
+
 /// Returns whether a client is a reader with a group, which writes only where a rule lets it.
 pub(super) fn writes_only_by_rules(identities: &[Identity]) -> bool {
     identities.iter().any(|identity| identity.scheme == GROUP_SCHEME)
@@ -159,7 +199,7 @@ impl RequestProcessor {
             return Ok(asked);
         } else if has_rule {
             if is_narrower(&asked, parent, kind) {
-                return Err(ErrorCode::NoAuth);
+                return Err(self.refusals.refuse(context, path, parent, &asked));
             }
             rule::applied(parent, &asked)
         } else {
@@ -189,6 +229,7 @@ pub(super) fn check_deletion(
 /// Returns the ACL that an authorized `setACL` stores. Below an access rule only the metadata
 /// entries may change, unless the superuser sends the override entry.
 pub(super) fn changed_acl(
+    refusals: &mut Refusals,
     context: &RequestContext<'_>,
     path: &str,
     node: &NodeState,
@@ -207,7 +248,7 @@ pub(super) fn changed_acl(
         true if keeps_rule(context, &asked, &node.acl) => {
             Ok(rule::applied(&node.acl, &asked).into())
         }
-        true => Err(ErrorCode::NoAuth),
+        true => Err(refusals.refuse(context, path, &node.acl, &asked)),
         false => outside_of_rules(context, path, asked),
     }
 }

@@ -79,12 +79,6 @@ fn metadata_size(acl: &[Acl]) -> i64 {
     entries.map(|entry| size::of_acl(std::slice::from_ref(entry)).cast_signed()).sum()
 }
 
-/// Returns the subject of the client's certificate, or else its address.
-fn host<'a>(context: &RequestContext<'a>) -> &'a str {
-    let find = |scheme| context.identities.iter().find(|identity| identity.scheme == scheme);
-    find("x509").or_else(|| find("ip")).map_or("", |identity| &identity.id)
-}
-
 impl SizeLimit {
     pub(super) fn new(bytes_max: u64) -> SizeLimit {
         SizeLimit { bytes_max: bytes_max.try_into().unwrap_or(0), ..SizeLimit::default() }
@@ -179,7 +173,7 @@ impl SizeLimit {
         changes: &[TxnChange],
     ) -> bool {
         let find = |path: &str| outstanding.node(context.tree, path);
-        let own = self.borrowed.entry(host(context).into()).or_default();
+        let own = self.borrowed.entry(context.host().into()).or_default();
         let mut used = 0;
         own.retain(|path, czxid| {
             let node = find(path).filter(|node| node.czxid == *czxid);
@@ -205,7 +199,7 @@ impl SizeLimit {
         if self.warned_ms.is_none_or(|last| context.time_ms.abs_diff(last) >= WARNING_INTERVAL_MS) {
             self.warned_ms = Some(context.time_ms);
             tracing::warn!(
-                host = %host(context),
+                host = %context.host(),
                 path = %changes.iter().rev().find_map(written_path).unwrap_or("/"),
                 limit = self.bytes_max,
                 "rejected a write: the tree is full (delete znodes, or raise maxTreeBytes)"
