@@ -3,18 +3,19 @@
 //! show it.
 //!
 //! `differential/generator.rs` chooses the steps, `subject.rs` sends them, `normalize.rs` removes
-//! what may differ. `accepted.txt` lists the accepted differences. `scripts/campaigns/differential` runs the
+//! what may differ, as `hidden_watches.rs` does for watches. `accepted.txt` lists the accepted differences. `scripts/campaigns/differential` runs the
 //! long form.
 
 mod accepted;
 mod generator;
+mod hidden_watches;
 mod normalize;
 mod shrink;
 mod step;
 mod subject;
 mod tally;
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use znodefs::Zxid;
 use znodefs::wire::Response;
@@ -23,8 +24,9 @@ use znodefs_tests::{DebianZooKeeper, Server, Znoded, free_port};
 
 use accepted::Accepted;
 use generator::Generator;
+use hidden_watches::HiddenWatches;
 use step::Step;
-use subject::{Defect, Observation, Subject};
+use subject::{Defect, Observation, Reply, Subject};
 use tally::Tally;
 
 /// The steps of a run.
@@ -38,7 +40,7 @@ const LONG_FORM_MIN: u64 = 100;
 
 /// The superuser is `super:test`, and no containers are deleted during a run.
 const SETTINGS: &str = "initLimit=10\nsyncLimit=5\nforceSync=no\nextendedTypesEnabled=true\nenforceQuota=true\n\
-    reconfigEnabled=true\nznode.container.checkIntervalMs=100000000\n\
+    multiRead.maxOps=3\nreconfigEnabled=true\nznode.container.checkIntervalMs=100000000\n\
     DigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=\n";
 
 /// In the short form ZooKeeper 3.8 runs standalone, because as a member of an ensemble it sometimes
@@ -74,42 +76,80 @@ pub struct Pair {
     expected: Subject,
     actual: Subject,
     accepted: Accepted,
-    /// Whether both support several kinds of watches on one path.
-    mixes_watches: bool,
+    /// Whether the oracle is ZooKeeper 3.8.
+    is_old: bool,
 }
 
 impl Pair {
     fn new(expected: Box<dyn Server>, actual: Box<dyn Server>, defect: Option<Defect>) -> Pair {
         let version = four_letter_word_to(&expected.address(), "srvr").unwrap_or_default();
-        let mixes_watches = !version.starts_with("Zookeeper version: 3.8");
+        let is_old = version.starts_with("Zookeeper version: 3.8");
         let (expected, actual) = (Subject::new(expected, None), Subject::new(actual, defect));
-        Pair { expected, actual, accepted: Accepted::load(), mixes_watches }
+        Pair { expected, actual, accepted: Accepted::load(is_old), is_old }
     }
 
     /// Executes steps until the first difference that is not accepted.
     pub fn run(&mut self, steps: &[Step], tally: &mut Tally) -> Option<Difference> {
         self.expected.begin();
         self.actual.begin();
-        let mut found = None;
-        for (index, step) in steps.iter().enumerate() {
-            let (expected, actual) = (self.expected.take(step), self.actual.take(step));
-            tally.count(step, &expected);
-            if expected == actual {
-                continue;
+        let mut hidden = HiddenWatches::default();
+        let end = steps.iter().enumerate().try_for_each(|(index, step)| {
+            for removal in hidden.removals_before(step) {
+                self.take(index, &removal)?;
             }
-            let summary = accepted::summary(step, &expected, &actual);
-            if !self.accepted.contains(&summary) {
-                found = Some(Difference { index, summary, expected, actual });
-                break;
-            }
-            if !summary.both_failed {
-                // The servers may have different states now.
-                break;
-            }
-        }
+            tally.count(step, &self.take(index, step)?);
+            hidden.note(step);
+            self.align_watches(index, &mut hidden)
+        });
         self.expected.end();
         self.actual.end();
-        found
+        end.break_value().flatten()
+    }
+
+    /// Executes a step on both servers, and returns ZooKeeper's observation. Ends
+    /// the run after a difference, unless it is accepted and the trees are still equal.
+    fn take(&mut self, index: usize, step: &Step) -> ControlFlow<Option<Difference>, Observation> {
+        let (expected, actual) = (self.expected.take(step), self.actual.take(step));
+        if expected != actual {
+            let summary = accepted::summary(step, &expected, &actual);
+            if !self.accepted.contains(&summary) {
+                return ControlFlow::Break(Some(Difference { index, summary, expected, actual }));
+            }
+            if !summary.both_failed {
+                return ControlFlow::Break(None);
+            }
+        }
+        ControlFlow::Continue(expected)
+    }
+
+    /// Removes the watches from `znoded` that ZooKeeper has dropped without an event.
+    fn align_watches(
+        &mut self,
+        index: usize,
+        hidden: &mut HiddenWatches,
+    ) -> ControlFlow<Option<Difference>> {
+        for watch in hidden.watches() {
+            if !self.expected.is_connected(watch.client) {
+                continue;
+            }
+            let check = watch.check();
+            let expected = self.expected.take(&check);
+            let has_watch = expected.replies.iter().all(Reply::is_success);
+            let mut actual =
+                self.actual.take(&if has_watch { check.clone() } else { watch.removal() });
+            if !has_watch {
+                hidden.forget(watch);
+                if actual.replies.iter().all(Reply::is_success) {
+                    self.accepted.count_kept_watch();
+                    actual.replies[0].answer = expected.replies[0].answer.clone();
+                }
+            }
+            if expected != actual {
+                let summary = accepted::summary(&check, &expected, &actual);
+                return ControlFlow::Break(Some(Difference { index, summary, expected, actual }));
+            }
+        }
+        ControlFlow::Continue(())
     }
 
     /// Executes the runs of these seeds.
@@ -122,7 +162,7 @@ impl Pair {
         let mut tally = Tally::default();
         let mut summaries = Vec::new();
         for seed in seeds {
-            let steps = Generator::steps(seed, STEPS, self.mixes_watches);
+            let steps = Generator::steps(seed, STEPS, self.is_old);
             let mut found = self.run(&steps, &mut tally);
             // ZooKeeper sometimes does not answer a write, so a missing answer must be repeatable.
             for _ in 0..3 {
@@ -179,7 +219,7 @@ fn one_wrong_field_is_found_and_reduced_to_a_few_steps() {
     let seeds = 0..1000;
     let mut tally = Tally::default();
     let found = seeds.into_iter().find_map(|seed| {
-        let steps = Generator::steps(seed, STEPS, true);
+        let steps = Generator::steps(seed, STEPS, false);
         let found = pair.run(&steps, &mut tally)?;
         Some(shrink::shortest(&mut pair, steps, found))
     });

@@ -24,12 +24,18 @@ pub struct Summary {
 /// The list, with the number of times that each entry applied.
 pub struct Accepted {
     entries: BTreeMap<[&'static str; 3], (&'static str, u64)>,
+    /// The watches on hidden znodes that only `znoded` has kept.
+    kept_watches: u64,
 }
 
 impl Accepted {
-    /// Parses the list.
-    pub fn load() -> Accepted {
+    /// Parses the list, with the entries for ZooKeeper 3.8 only if `is_old`.
+    pub fn load(is_old: bool) -> Accepted {
         let lines = LIST.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let lines = lines.filter_map(|line| match line.strip_prefix("3.8: ") {
+            Some(line) => is_old.then_some(line),
+            None => Some(line),
+        });
         let entry = |line: &'static str| {
             let fields: Vec<&str> = line.split(" | ").map(str::trim).collect();
             let [operation, expected, actual, reason] = fields[..] else {
@@ -37,7 +43,11 @@ impl Accepted {
             };
             ([operation, expected, actual], (reason, 0))
         };
-        Accepted { entries: lines.map(entry).collect() }
+        Accepted { entries: lines.map(entry).collect(), kept_watches: 0 }
+    }
+
+    pub fn count_kept_watch(&mut self) {
+        self.kept_watches += 1;
     }
 
     /// Returns whether a difference is accepted, and counts it.
@@ -54,7 +64,7 @@ impl fmt::Display for Accepted {
         for ([operation, expected, actual], (reason, count)) in &self.entries {
             writeln!(f, "{count:>7} {operation}: {expected} here {actual}: {reason}")?;
         }
-        Ok(())
+        writeln!(f, "{:>7} watches on hidden znodes that only znoded has kept", self.kept_watches)
     }
 }
 

@@ -7,6 +7,7 @@ use znodefs::wire::{Request, WatchSets};
 use znodefs::{Acl, CreateMode, OpCode, Permissions, Zxid};
 use znodefs_tests::Random;
 
+use super::hidden_watches::is_public;
 use super::step::{Action, CLIENTS, Call, Connect, Scope, Step};
 
 /// Repeated entries are chosen more often.
@@ -68,6 +69,23 @@ const QUOTAS: &[&str] = &[
     "count=2,bytes=-1=;byteHardLimit=-1;countHardLimit=4",
 ];
 
+/// Values on the border between well-formed and malformed quotas.
+const ODD_QUOTAS: &[&str] = &[
+    "",
+    ";",
+    "countHardLimit=1k",
+    "countHardLimit=",
+    "countHardLimit= 3",
+    "countHardLimit==3",
+    "countHardLimit=+3;;",
+    "countHardLimit=3=x",
+    "byteHardLimit=9223372036854775808",
+    "count=1,bytes",
+    ",count=1",
+    "=1",
+    "other=1",
+];
+
 const ACLS: &[&str] = &[
     "world:anyone:r",
     "world:anyone:rw",
@@ -114,7 +132,8 @@ const MEMBERS: &[&str] = &[
 /// The watches of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Watches {
-    /// One-time watches set by reads.
+    /// One-time watches, on znodes that everyone may read: ZooKeeper 3.8 ignores ACLs in
+    /// `setWatches`.
     Standard,
     /// Persistent ones, recursive below `/b`.
     Persistent,
@@ -132,10 +151,10 @@ pub struct Generator {
 }
 
 impl Generator {
-    /// Returns the steps of a seed. `mixes_watches` allows several kinds of watches on one path.
-    pub fn steps(seed: u64, count: usize, mixes_watches: bool) -> Vec<Step> {
+    /// Returns the steps of a seed. `is_old` leaves out what ZooKeeper 3.8 gets wrong.
+    pub fn steps(seed: u64, count: usize, is_old: bool) -> Vec<Step> {
         let watches = match seed % 2 {
-            _ if mixes_watches => Watches::Mixed,
+            _ if !is_old => Watches::Mixed,
             0 => Watches::Standard,
             _ => Watches::Persistent,
         };
@@ -158,6 +177,10 @@ impl Generator {
         values[self.below(values.len() as u64) as usize]
     }
 
+    fn is_old(&self) -> bool {
+        self.watches != Watches::Mixed
+    }
+
     fn is_rare(&mut self) -> bool {
         self.below(12) == 0
     }
@@ -169,6 +192,7 @@ impl Generator {
             0..3 => Action::Connect(self.connect()),
             3..6 => Action::Send(self.quota()),
             6 => Action::Send(vec![self.raw()]),
+            7..9 if !self.is_old() => Action::Send(vec![self.odd_quota()]),
             // Servers answer these before earlier requests.
             9..12 => Action::Send(vec![Call::Valid { scope: Scope::Run, request: self.auth() }]),
             12 => Action::Send(vec![Call::Valid {
@@ -199,6 +223,14 @@ impl Generator {
         };
         if let Some(last) = calls.iter().position(races) {
             calls.truncate(last + 1);
+        }
+        // These would find a hidden watch before the driver can remove it.
+        let finds_watches = |call: &Call| {
+            use Request::{CheckWatches, RemoveWatches};
+            matches!(call, Call::Valid { request: CheckWatches { .. } | RemoveWatches { .. }, .. })
+        };
+        if let Some(before) = calls[1..].iter().position(finds_watches) {
+            calls.truncate(before + 1);
         }
         calls
     }
@@ -232,6 +264,25 @@ impl Generator {
             Request::GetData { path: stats, watch: false },
         ];
         requests.map(|request| Call::Valid { scope: Scope::Quota, request }).to_vec()
+    }
+
+    /// Writes a value that may be malformed to the znodes of a quota, or creates one without a path.
+    fn odd_quota(&mut self) -> Call {
+        let text = self.pick(ODD_QUOTAS);
+        let data = Some(Bytes::from_static(text.as_bytes()));
+        let create = |path, data| {
+            Request::Create(CreateRequest::new(path, data, Acl::open(), CreateMode::Persistent, 0))
+        };
+        let set = |path, data| Request::SetData { path, data, version: -1 };
+        let (scope, request) = match self.below(10) {
+            0 => (Scope::Root, create("/zookeeper/quota/zookeeper_limits", data)),
+            1 => (Scope::Root, create("/zookeeper/quota/zookeeper_stats", data)),
+            2 => (Scope::Quota, create("/a/zookeeper_limits", data)),
+            3 => (Scope::Quota, set("/a/zookeeper_limits", None)),
+            4 => (Scope::Quota, set("/a/zookeeper_stats", Some(Bytes::from_static(b"count=x")))),
+            _ => (Scope::Quota, set("/a/zookeeper_limits", data)),
+        };
+        Call::Valid { scope, request }
     }
 
     fn raw(&mut self) -> Call {
@@ -284,14 +335,18 @@ impl Generator {
 
     fn acl(&mut self) -> Vec<Acl> {
         let odd = |bits| vec![Acl::world(Permissions(bits))];
-        match self.below(40) {
-            0 => Vec::new(),
+        let mut acl = match self.below(40) {
+            0 => return Vec::new(),
             1 => odd(0),
             2 => odd(-1),
             3 => odd(64),
             4..16 => Acl::parse_list(self.pick(ACLS)).expect("a valid list"),
             _ => Acl::open(),
+        };
+        if self.watches == Watches::Standard && !is_public(&acl) {
+            acl.push(Acl::world(Permissions::READ));
         }
+        acl
     }
 
     fn create(&mut self, scope: Scope) -> Request<'static> {
@@ -424,7 +479,7 @@ impl Generator {
             63..65 => Request::Ping,
             65..73 => Request::Multi(self.multi()),
             73..76 => {
-                let count = 1 + self.below(2);
+                let count = 1 + self.below(if self.is_old() { 2 } else { 4 });
                 let read = |_| match self.below(2) {
                     0 => Request::GetData { path: self.path(Scope::Run), watch: false },
                     _ => Request::GetChildren { path: self.path(Scope::Run), watch: false },

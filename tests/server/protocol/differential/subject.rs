@@ -58,6 +58,12 @@ pub struct Reply {
     pub closed: bool,
 }
 
+impl Reply {
+    pub fn is_success(&self) -> bool {
+        matches!(self.answer, Answer::Record { result: Ok(_), .. })
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The connection was closed, or the server was silent.
@@ -143,6 +149,10 @@ impl Subject {
         }
     }
 
+    pub fn is_connected(&self, client: usize) -> bool {
+        self.clients[client].connection.is_some()
+    }
+
     /// Executes a step.
     pub fn take(&mut self, step: &Step) -> Observation {
         let calls = match &step.action {
@@ -152,7 +162,7 @@ impl Subject {
             }
             Action::Send(calls) => calls,
         };
-        let is_connected = self.clients[step.client].connection.is_some();
+        let is_connected = self.is_connected(step.client);
         let connected = (!is_connected).then(|| self.connect(step.client, Connect::Resume));
         let mut out = BytesMut::new();
         let xids: Vec<i32> =
