@@ -1,5 +1,5 @@
-//! Compares three `znoded` with three Apache ZooKeeper on this machine, in alternating rounds and
-//! with one load generator: `scripts/bench compare`.
+//! Compares three `znoded` with three Apache ZooKeeper on this machine, in rounds of random order
+//! and with one load generator: `scripts/bench compare`.
 //!
 //! Every server waits for its disk, and the virtual machines are warmed up. `workload.rs` is the
 //! load generator, `idle_server.rs` measures its limit, `measurements.rs` and `failures.rs` use it,
@@ -14,6 +14,7 @@ mod results;
 mod system;
 mod workload;
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -26,6 +27,7 @@ use znodefs_tests::zookeeper::DEBIAN_JARS;
 
 use crate::elections::Elections;
 use crate::tls::Certificates;
+use failures::Timeline;
 use measurements::Measurement;
 use results::{Results, Unit};
 use system::System;
@@ -57,7 +59,8 @@ pub struct Settings {
 }
 
 const SHORT: Settings = Settings {
-    rounds: 3,
+    // Fewer give no confidence interval.
+    rounds: 6,
     reads: Vec::new(),
     duration: Duration::from_secs(10),
     load: Load::DEFAULT,
@@ -81,7 +84,7 @@ struct Arguments {
 
 fn arguments() -> Result<Arguments> {
     let mut settings = Settings { reads: vec![0, 50, 90, 100], ..SHORT };
-    let (mut jars, mut update_docs) = (vec![DEBIAN_JARS.to_string()], false);
+    let (mut jars, mut update_docs) = (Vec::new(), false);
     let (mut beside, mut only) = (Vec::new(), None);
     let mut given = std::env::args().skip(2);
     while let Some(argument) = given.next() {
@@ -89,7 +92,7 @@ fn arguments() -> Result<Arguments> {
         match argument.as_str() {
             "--full" => {
                 settings = Settings {
-                    rounds: 5,
+                    rounds: 9,
                     reads: (0..=100).step_by(10).collect(),
                     znodes: 1_000_000,
                     failure_interval: Duration::from_secs(8),
@@ -121,7 +124,7 @@ fn arguments() -> Result<Arguments> {
             }
             "--heavy" => settings.load = Load::HEAVY,
             "--beside" => beside.push(value()?.into()),
-            "--no-zookeeper-3.8" => jars.retain(|jars| jars != DEBIAN_JARS),
+            "--zookeeper-3.8" => jars.push(DEBIAN_JARS.to_string()),
             "--tls" => settings.has_tls = true,
             "--update-docs" => update_docs = true,
             other if other.starts_with("--jars=") => jars.push(other["--jars=".len()..].into()),
@@ -153,15 +156,24 @@ pub fn run() -> Result<()> {
         results.add_system(system);
         measurements::warm_up(&runtime, system)?;
     }
+    let wanted = only.map_or(Measurement::ALL.to_vec(), |only| vec![only]);
+    let mut random = fastrand::Rng::with_seed(0);
+    let mut run_round = |name: &str, systems: &mut [System], results: &mut Results| {
+        results.begin_round();
+        for measurement in &wanted {
+            for system in shuffled(systems, &mut random) {
+                eprintln!("{name}: {measurement:?}, {}", system.name);
+                measurement.run(&runtime, &settings, system, results)?;
+            }
+        }
+        anyhow::Ok(())
+    };
+    // A virtual machine compiles the code of each workload when it first meets it.
+    run_round("warming up", &mut systems, &mut Results::default())?;
     let watching: Vec<Elections> =
         systems.iter().map(System::addresses).map(Elections::watch).collect();
     for round in 1..=settings.rounds {
-        for measurement in only.map_or(Measurement::ALL.to_vec(), |only| vec![only]) {
-            for system in &mut systems {
-                eprintln!("round {round}/{}: {measurement:?}, {}", settings.rounds, system.name);
-                measurement.run(&runtime, &settings, system, &mut results)?;
-            }
-        }
+        run_round(&format!("round {round}/{}", settings.rounds), &mut systems, &mut results)?;
     }
     for (system, elections) in systems.iter().zip(watching) {
         results.add(system, "elections under load", Unit::Count, elections.count() as f64);
@@ -170,17 +182,7 @@ pub fn run() -> Result<()> {
         print!("{}", results.table());
         return Ok(());
     }
-    let mut timelines = Vec::new();
-    for round in 1..=settings.rounds {
-        for system in &mut systems {
-            eprintln!("round {round}/{}: failures, {}", settings.rounds, system.name);
-            let timeline = failures::run(&runtime, &settings, system, &mut results)?;
-            // Later rounds begin with virtual machines that have only just been restarted.
-            if round == 1 {
-                timelines.push(timeline);
-            }
-        }
-    }
+    let timelines = measure_failures(&runtime, &settings, &mut systems, &mut results, &mut random)?;
     for system in systems.iter_mut().filter(|_| !settings.has_tls) {
         eprintln!("{} znodes, {}", settings.znodes, system.name);
         let elections = Elections::watch(system.addresses());
@@ -191,6 +193,34 @@ pub fn run() -> Result<()> {
     }
     drop(systems);
     results.report(&settings, &timelines, update_docs)
+}
+
+/// Returns the timeline of each system in the first round. Later rounds begin with virtual machines
+/// that have only just been restarted.
+fn measure_failures(
+    runtime: &Runtime,
+    settings: &Settings,
+    systems: &mut [System],
+    results: &mut Results,
+    random: &mut fastrand::Rng,
+) -> Result<Vec<Timeline>> {
+    let mut timelines = BTreeMap::new();
+    for round in 1..=settings.rounds {
+        results.begin_round();
+        for system in shuffled(systems, random) {
+            eprintln!("round {round}/{}: failures, {}", settings.rounds, system.name);
+            let timeline = failures::run(runtime, settings, system, results)?;
+            timelines.entry(system.index).or_insert(timeline);
+        }
+    }
+    Ok(timelines.into_values().collect())
+}
+
+/// Background work of one system slows the next, so a fixed order would bias them.
+fn shuffled<'s>(systems: &'s mut [System], random: &mut fastrand::Rng) -> Vec<&'s mut System> {
+    let mut order: Vec<_> = systems.iter_mut().collect();
+    random.shuffle(&mut order);
+    order
 }
 
 /// Returns the time.

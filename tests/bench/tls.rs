@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use znodefs::tls::{ClientFiles, ClientTls};
-use znodefs_tests::zookeeper::Java;
+use znodefs_tests::zookeeper::{DEBIAN_JARS, Java};
 use znodefs_tests::{Authority, Directory};
 
 /// The identities that sessions use in turn: more than a replica remembers.
@@ -66,11 +66,18 @@ impl Certificates {
 
     /// Like [`Certificates::settings`] for ZooKeeper, whose TLS requires Netty.
     pub fn zookeeper_settings(&self, java: &mut Java) -> String {
-        // Debian's package does not list all of them in its class path.
-        for name in ["codec", "resolver", "transport-native-unix-common"] {
-            java.jars += &format!(":/usr/share/java/netty-{name}.jar");
-        }
+        let provider = if java.jars == DEBIAN_JARS {
+            // Debian's package does not list all of them in its class path.
+            for name in ["codec", "resolver", "transport-native-unix-common"] {
+                java.jars += &format!(":/usr/share/java/netty-{name}.jar");
+            }
+            ""
+        } else {
+            // BoringSSL is faster than Java's own TLS.
+            "ssl.sslProvider=OPENSSL\n"
+        };
         self.settings()
+            + provider
             + "serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory\n\
                authProvider.x509=org.apache.zookeeper.server.auth.X509AuthenticationProvider\n"
     }

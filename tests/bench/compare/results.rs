@@ -29,6 +29,7 @@ pub enum Unit {
 
 struct Sample {
     system: usize,
+    round: usize,
     measurement: String,
     unit: Unit,
     value: f64,
@@ -39,6 +40,7 @@ struct Sample {
 pub struct Results {
     pub systems: Vec<String>,
     samples: Vec<Sample>,
+    round: usize,
     /// The requests per second of the load generator, by the percentage of reads.
     generator: Vec<(u64, f64)>,
 }
@@ -86,13 +88,24 @@ impl Results {
         self.systems.push(system.name.clone());
     }
 
+    /// Begins the samples that are compared with each other.
+    pub fn begin_round(&mut self) {
+        self.round += 1;
+    }
+
     pub fn set_generator_limit(&mut self, reads: u64, rate: f64) {
         self.generator.push((reads, rate));
     }
 
     pub fn add(&mut self, system: &System, measurement: &str, unit: Unit, value: f64) {
         let measurement = measurement.to_string();
-        self.samples.push(Sample { system: system.index, measurement, unit, value });
+        self.samples.push(Sample {
+            system: system.index,
+            round: self.round,
+            measurement,
+            unit,
+            value,
+        });
     }
 
     pub fn add_throughput(&mut self, system: &System, reads: u64, rate: f64) {
@@ -100,9 +113,32 @@ impl Results {
     }
 
     fn spread(&self, system: usize, measurement: &str) -> Option<Spread> {
-        let of = |sample: &&Sample| sample.system == system && sample.measurement == measurement;
-        let mut values = self.samples.iter().filter(of).map(|sample| sample.value).peekable();
+        self.spread_of(|sample| sample.system == system && sample.measurement == measurement)
+    }
+
+    fn spread_of(&self, is_wanted: impl Fn(&&Sample) -> bool) -> Option<Spread> {
+        let mut values = self.samples.iter().filter(is_wanted).map(|it| it.value).peekable();
         values.peek().is_some().then(|| Spread::of(values))
+    }
+
+    /// Formats by how much the first system is better than another one: the median of the ratios
+    /// within each round, which cancel the machine's drift, and its confidence interval.
+    fn factor(&self, other: usize, measurement: &str, unit: Unit) -> String {
+        let ratio = |round| {
+            let [own, other] = [0, other].map(|system| {
+                self.spread_of(|it| {
+                    (it.system, it.round, &*it.measurement) == (system, round, measurement)
+                })
+            });
+            let ratio = own?.median / other?.median;
+            Some(if unit == Unit::PerSecond { ratio } else { ratio.recip() })
+        };
+        let ratios: Vec<f64> = (1..=self.round).filter_map(ratio).collect();
+        match Spread::of_median(ratios.iter().copied()) {
+            _ if unit == Unit::Count || ratios.is_empty() => "–".into(),
+            Some(Spread { least, median, most }) => format!("{median:.2}× ({least:.2}–{most:.2})"),
+            None => format!("{:.2}×", Spread::of(ratios).median),
+        }
     }
 
     fn median(&self, system: usize, measurement: &str) -> f64 {
@@ -127,7 +163,7 @@ impl Results {
     /// Returns the medians and ranges as a table in Markdown.
     pub fn table(&self) -> String {
         let mut text = format!("| median (range) | unit | {} |", self.systems.join(" | "));
-        let _ = writeln!(text, " `znoded` is better by |");
+        let _ = writeln!(text, " `znoded` is better by (95 % interval) |");
         let _ = writeln!(text, "|---|---|{}---:|", "---:|".repeat(self.systems.len()));
         let mut seen: Vec<&str> = Vec::new();
         for Sample { measurement, unit, .. } in &self.samples {
@@ -135,22 +171,12 @@ impl Results {
                 continue;
             }
             seen.push(measurement);
-            let medians: Vec<f64> =
-                (0..self.systems.len()).map(|system| self.median(system, measurement)).collect();
-            let factors: Vec<String> = medians[1..]
-                .iter()
-                .map(|other| match unit {
-                    Unit::PerSecond => medians[0] / other,
-                    _ => other / medians[0],
-                })
-                .map(|factor| match unit {
-                    Unit::Count => "–".into(),
-                    _ => format!("{factor:.1}×"),
-                })
+            let factors: Vec<String> = (1..self.systems.len())
+                .map(|other| self.factor(other, measurement, *unit))
                 .collect();
             let values: Vec<String> = (0..self.systems.len())
                 .map(|system| match unit {
-                    Unit::Count => medians[system].to_string(),
+                    Unit::Count => self.median(system, measurement).to_string(),
                     _ => self.cell(system, measurement),
                 })
                 .collect();
@@ -166,10 +192,10 @@ impl Results {
     }
 
     fn csv(&self) -> String {
-        let mut text = String::from("system,measurement,unit,value\n");
-        for Sample { system, measurement, unit, value } in &self.samples {
+        let mut text = String::from("system,measurement,unit,value,round\n");
+        for Sample { system, round, measurement, unit, value } in &self.samples {
             let (system, unit) = (&self.systems[*system], unit.name());
-            let _ = writeln!(text, "{system},\"{measurement}\",{unit},{value}");
+            let _ = writeln!(text, "{system},\"{measurement}\",{unit},{value},{round}");
         }
         text
     }
@@ -200,7 +226,7 @@ impl Results {
         );
         let _ = writeln!(
             text,
-            "- {} rounds of {:.0} s for each throughput, the systems in turn; `snapCount` is {}",
+            "- {} rounds of {:.0} s for each throughput, the systems in random order; `snapCount` is {}",
             settings.rounds,
             settings.duration.as_secs_f64(),
             settings.snap_count

@@ -49,7 +49,9 @@ impl System {
         for jars in jars {
             // The default would be a quarter of the machine's memory for each server.
             let heap_mib = 1024.max(znodes * 4 / 1024);
-            let options = vec![format!("-Xms{heap_mib}m"), format!("-Xmx{heap_mib}m")];
+            let mut options = vec![format!("-Xms{heap_mib}m"), format!("-Xmx{heap_mib}m")];
+            // The default collector trades throughput for short pauses.
+            options.push("-XX:+UseParallelGC".into());
             let mut java = Java { jars, options, preload: disks.map(SlowDisks::library) };
             let mut settings = format!("maxClientCnxns=0\nsnapCount={snap_count}\n");
             settings.extend(tls.iter().map(|tls| tls.zookeeper_settings(&mut java)));
