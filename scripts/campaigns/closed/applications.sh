@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154 # scripts/campaigns/applications sets the variables
+# shellcheck shell=bash disable=SC2154,SC2317 # scripts/campaigns/applications sets the variables, and its `check` calls the functions
 # Sourced by scripts/campaigns/applications. Follows docs/applications.md and docs/migration.md on a closed ensemble.
 
 replicas=(127.0.0.11 127.0.0.12 127.0.0.13)
@@ -122,10 +122,10 @@ solr() {
     local jars first=$((port + 20)) node etc
     jars=$(maven_jars solr-9.9.0 '' org.apache.solr:solr-test-framework:9.9.0)
     as admin access /solr --write solr >/dev/null 2>&1
-    as admin create -p /solr/configs/work/solrconfig.xml '<config><luceneMatchVersion>9.12</luceneMatchVersion>
+    as admin create -p /solr/configs/books/solrconfig.xml '<config><luceneMatchVersion>9.12</luceneMatchVersion>
         <schemaFactory class="ClassicIndexSchemaFactory"/><updateHandler><updateLog/></updateHandler>
         <requestHandler name="/select" class="solr.SearchHandler"/></config>' >/dev/null
-    as admin create /solr/configs/work/schema.xml '<schema name="work" version="1.7"><uniqueKey>id</uniqueKey>
+    as admin create /solr/configs/books/schema.xml '<schema name="books" version="1.7"><uniqueKey>id</uniqueKey>
         <fieldType name="string" class="solr.StrField"/><fieldType name="long" class="solr.LongPointField"/>
         <field name="id" type="string"/><field name="_version_" type="long"/></schema>' >/dev/null
     for node in 0 1; do
@@ -144,15 +144,15 @@ END
 
     ask() { curl --silent --show-error --fail-with-body --noproxy '*' --max-time 120 "http://127.0.0.1:$((first + $1))/solr/$2" "${@:3}"; }
     live() { [ "$(as admin ls /solr/live_nodes | wc --lines)" = "$1" ]; }
-    index() { ask "$1" 'work/update?commit=true' --header 'Content-Type: application/json' --data "[$(seq --format '{"id":"%g"}' --separator , "$2" "$3")]"; }
-    finds() { ask "$1" 'work/select?q=*:*&rows=0' | grep "\"numFound\":$2,"; }
+    index() { ask "$1" 'books/update?commit=true' --header 'Content-Type: application/json' --data "[$(seq --format '{"id":"%g"}' --separator , "$2" "$3")]"; }
+    finds() { ask "$1" 'books/select?q=*:*&rows=0' | grep "\"numFound\":$2,"; }
     check "solr: both nodes are live" 240 live 2
     for node in 0 1; do check "solr: node $node answers" 120 ask $node 'admin/collections?action=LIST'; done
     check "solr: a collection with two shards and two replicas is created" 0 \
-        ask 0 'admin/collections?action=CREATE&name=work&numShards=2&replicationFactor=2&collection.configName=work&waitForFinalState=true'
+        ask 0 'admin/collections?action=CREATE&name=books&numShards=2&replicationFactor=2&collection.configName=books&waitForFinalState=true'
     check "solr: the first node accepts documents" 60 index 0 1 100
     check "solr: the second node finds them" 60 finds 1 100
-    check "solr: other hosts may not read its state" 0 denied reader get /solr/collections/work/state.json
+    check "solr: other hosts may not read its state" 0 denied reader get /solr/collections/books/state.json
     kill_closed_leader
     check "solr: the second node accepts documents" 90 index 1 101 200
     kill -9 -- "-$last_group"
