@@ -1,4 +1,4 @@
-//! What format 5 appends: queued closes and redirections.
+//! What format 5 appends, from 0.6.0: queued closes and redirections.
 
 use serde::{Deserialize, Serialize};
 
