@@ -8,6 +8,7 @@ pub(crate) mod closes;
 pub(crate) mod commit;
 pub(crate) mod fences;
 pub(crate) mod handles;
+pub(crate) mod incomplete;
 pub(crate) mod length;
 pub(crate) mod looks;
 pub(crate) mod open_file;

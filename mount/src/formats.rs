@@ -16,6 +16,7 @@ pub(crate) mod v2;
 pub(crate) mod v3;
 pub(crate) mod v4;
 pub(crate) mod v5;
+pub(crate) mod v6;
 
 use std::io;
 
@@ -35,6 +36,7 @@ pub(crate) struct Extensions {
     pub v3: v3::SavedMoves,
     pub v4: v4::Format4,
     pub v5: v5::Format5,
+    pub v6: v6::Format6,
 }
 
 pub(crate) fn encode(message: impl Serialize) -> io::Result<Vec<u8>> {
@@ -70,6 +72,7 @@ impl Decoder<'_> {
             v3: self.appended()?,
             v4: self.appended()?,
             v5: self.appended()?,
+            v6: self.appended()?,
         };
         Ok((state, extensions))
     }

@@ -21,6 +21,7 @@ use znodefs::{ErrorCode, Permissions, Stat};
 
 use super::changes::Changes;
 use super::close_queue::CloseQueue;
+use super::incomplete::IncompleteFiles;
 use super::looks::EarlyLook;
 use super::open_file::stream::Due;
 use super::open_file::{Commit, Value};
@@ -90,6 +91,7 @@ pub(crate) struct Committer {
     commits: AtomicU64,
     rewrites: Mutex<logs::Rewrites>,
     losses: Mutex<losses::Losses>,
+    pub incomplete: Mutex<IncompleteFiles>,
 }
 
 impl Committer {
@@ -116,6 +118,7 @@ impl Committer {
             commits: AtomicU64::new(0),
             rewrites: Mutex::default(),
             losses: Mutex::default(),
+            incomplete: Mutex::default(),
         }
     }
 
@@ -138,6 +141,7 @@ impl Committer {
         let number = self.changes.fetch_add(1, Ordering::Relaxed) + 1;
         file.changed.store(number, Ordering::Relaxed);
         file.outdate_times();
+        self.note_written(file, empties);
         if empties {
             file.emptied.store(number, Ordering::Relaxed);
         }
@@ -322,8 +326,10 @@ impl Committer {
         // `exec 9> lock` buffers only a truncation. Dropping it loses no data once the lock
         // or the file is gone.
         let is_void = !changes.has_data() && failure.errno() == Errno::ESTALE;
-        if !keeps && !is_void && stage != CommitKind::Completion {
-            self.report_loss(file, &failure);
+        match !keeps && stage != CommitKind::Completion {
+            true if is_void => self.mark_incomplete(file),
+            true => self.report_loss(file, &failure),
+            false => {}
         }
         file.state().fail_commit(keeps.then_some(changes));
         if stage == CommitKind::Completion { Ok(()) } else { Err(failure) }
@@ -408,6 +414,7 @@ impl Committer {
             self.send_with_times(file, &inode.target(), &commit, CommitKind::Completion).await
         };
         let Ok(content) = Box::pin(finished).await else { return };
+        self.incomplete.lock().kept(&inode.path, &inode.znode.stat, content.stat.mzxid);
         self.files.of(file.inode).iter().for_each(|it| it.state().moved(0, content.stat.version));
         self.cache.lock().record(Outcome::Shown(inode.number, &content));
         if self.has_other_name(file) {
@@ -427,6 +434,9 @@ impl Committer {
         let value =
             Value { data: content.data.clone().unwrap_or_default(), version: content.stat.version };
         self.cache.lock().record(Outcome::Committed(asked, inode, content.clone()));
+        if self.incomplete.lock().is_writer(&inode.path, file.opening) {
+            self.incomplete.lock().kept(&inode.path, &inode.znode.stat, content.stat.mzxid);
+        }
         for other in self.files.of(file.inode) {
             // Update the inode's other handles, except those that have truncated it after this
             // change.

@@ -25,7 +25,7 @@ fn schema() -> String {
     trace!(v1::Act, v1::ZnodeChangeKind, v1::AnnouncedKind, v1::FirstListing, v1::Stage);
     trace!(v1::Origin, v1::Position, v1::Progress, v1::LockKind, v1::Holder, v2::EarlyLook);
     trace!(v1::Offer, v1::Handover, v2::Identities, v2::Additions, v3::SavedMoves);
-    trace!(v4::Format4, v5::Format5);
+    trace!(v4::Format4, v5::Format5, v6::Format6);
     let registry = tracer.registry().expect("every enum of the state is traced above");
     let mut text = format!("version {VERSION}\n");
     for (name, format) in registry {

@@ -172,6 +172,7 @@ async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
     };
     // A version conflict needs no retry: the concurrent write has updated the mtime.
     if let Some(touched) = touched? {
+        fs.committer.incomplete.lock().kept(&inode.path, &stat, touched.stat.mzxid);
         fs.cache.lock().relay(&inode.path, Relayed::Attributes);
         files.iter().for_each(|file| file.state().moved(stat.version, touched.stat.version));
         fs.cache.lock().record(Outcome::Shown(number, &touched));

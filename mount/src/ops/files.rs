@@ -466,6 +466,8 @@ pub(crate) fn buffer(fs: &Filesystem, file: &FileHandle, offset: u64, bytes: &[u
     file.check_lock(fs.tree.session_id())?;
     let now = fs.tree.now();
     change(fs, file, false, |state, limit| state.write_at_time(now, offset, bytes, limit))?;
+    let begins = offset == 0 || file.state().mode().append;
+    fs.committer.note_written(file, begins);
     fs.committer.set_timer();
     Ok(())
 }
@@ -495,8 +497,11 @@ fn change(
     let path = inode.path;
     let had_data = file.state().has_data();
     let applied = apply(&mut file.state(), fs.tree.value_length_max(&path));
-    if had_data && file.state().is_abandoned {
+    let is_abandoned = file.state().is_abandoned;
+    if is_abandoned && had_data {
         fs.committer.report_loss(file, "the rest of the new value did not fit");
+    } else if is_abandoned {
+        fs.committer.mark_incomplete(file);
     }
     applied.map(|()| fs.committer.number_change(file, empties)).map_err(|TooLarge| {
         if file.logs_limit() { fs.committer.too_large(&path) } else { Errno::EFBIG.into() }

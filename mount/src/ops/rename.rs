@@ -3,6 +3,7 @@
 mod data;
 mod exchange;
 pub(super) mod in_place;
+mod incomplete;
 mod numbers;
 mod permissions;
 
@@ -151,6 +152,17 @@ impl Name {
 }
 
 pub(crate) async fn rename(
+    fs: &Filesystem,
+    caller: Caller,
+    from: (u64, &OsStr),
+    to: (u64, &OsStr),
+    kind: RenameKind,
+) -> Result<()> {
+    let rename = |kind| Box::pin(rename_names(fs, caller, from, to, kind));
+    incomplete::guard(fs, [from, to], kind, rename).await
+}
+
+async fn rename_names(
     fs: &Filesystem,
     caller: Caller,
     (parent, name): (u64, &OsStr),
@@ -477,8 +489,11 @@ fn inodes_at(fs: &Filesystem, path: &str) -> Vec<u64> {
     fs.cache.inodes().at_path(path).map(|inode| inode.number).collect()
 }
 
-/// Updates the version in the open files that have moved to a path, so that they can commit.
+/// Updates the version in the open files that have moved to a path, so that they can commit. An
+/// incomplete file remains so.
 fn move_files(fs: &Filesystem, path: &str, moved: &MovedZnode, stats: &HashMap<String, Stat>) {
+    let zxid = stats.get(path).map_or(fs.tree.service().last_zxid(), |stat| stat.mzxid);
+    fs.committer.incomplete.lock().moved(&moved.path, &moved.stat, path, zxid);
     let Some(stat) = stats.get(path) else { return };
     for file in inodes_at(fs, path).into_iter().flat_map(|inode| fs.files.of(inode)) {
         file.state().moved(moved.stat.version, stat.version);

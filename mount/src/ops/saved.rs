@@ -5,7 +5,7 @@ use fuser::Errno;
 use super::{Filesystem, lock_znode, locking};
 use crate::files::FileHandle;
 use crate::formats::v1::{SavedFilesystem, SavedLocks};
-use crate::formats::{Convert, Extensions, v1, v2, v5};
+use crate::formats::{Convert, Extensions, v1, v2, v5, v6};
 use crate::locks::holder::Holder;
 use crate::locks::queues::take_over::Waiter;
 use crate::locks::registry::{LockKind, Registry};
@@ -80,14 +80,15 @@ impl Filesystem {
             misses: self.misses.save(),
             unfenced: self.files.save(|file| file.fences().unfenced.to_saved()),
         };
-        (saved, Extensions { v2, v3, v4, v5 })
+        let v6 = v6::Format6 { incomplete: self.committer.incomplete.lock().save() };
+        (saved, Extensions { v2, v3, v4, v5, v6 })
     }
 
     /// Loads a predecessor's state into a new file system, which must be attached to the kernel and
     /// continue the predecessor's clock. The only outside effect is to invalidate kernel caches, so
     /// the take-over can still be aborted.
     pub(crate) fn load(&self, saved: SavedFilesystem, extensions: Extensions) -> InheritedLocks {
-        let Extensions { v2, v3, v4, v5 } = extensions;
+        let Extensions { v2, v3, v4, v5, v6 } = extensions;
         let SavedLocks { registry, queues, deletions } = saved.locks;
         let registry = Registry::from_saved(registry);
         self.tree.load(saved.tree);
@@ -103,6 +104,7 @@ impl Filesystem {
         v5.misses.into_iter().for_each(|(thread, path)| self.misses.record(thread, path));
         self.committer.closes.load(v5.closes, &self.files);
         self.committer.load_unfenced(v5.unfenced, &registry);
+        self.committer.incomplete.lock().load(v6.incomplete);
         self.locks.load_registry(registry);
         self.listings.load(saved.directories);
         InheritedLocks { queues, deletions }

@@ -57,6 +57,25 @@ impl Committer {
             tracing::error!(%path, "written data lost: {reason}");
         }
         self.losses.lock().record(Loss { path, reason, time: self.tree.now() });
+        self.mark_incomplete(file);
+    }
+
+    /// Keeps a file from replacing another, since it lacks changes that its writer has made.
+    pub(crate) fn mark_incomplete(&self, file: &FileHandle) {
+        if let Ok(inode) = self.cache.live_inode(file.inode) {
+            let as_of = self.tree.service().last_zxid().max(inode.znode.stat.mzxid);
+            self.incomplete.lock().dropped(&inode.path, file.opening, as_of);
+        }
+    }
+
+    /// See [`IncompleteFiles::written`](super::IncompleteFiles::written).
+    pub(crate) fn note_written(&self, file: &FileHandle, begins: bool) {
+        if self.incomplete.lock().is_empty() {
+            return;
+        }
+        if let Ok(inode) = self.cache.live_inode(file.inode) {
+            self.incomplete.lock().written(&inode.path, file.opening, begins);
+        }
     }
 
     pub(crate) fn loss_count(&self) -> usize {

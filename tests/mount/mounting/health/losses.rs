@@ -57,3 +57,34 @@ fn a_write_that_is_closed_in_an_outage_is_reported() {
     drop(writer);
     expect_trace(&mut mount, "cut", "");
 }
+
+#[test]
+fn a_file_that_has_lost_data_replaces_nothing_until_it_is_written_again() {
+    let server = Znoded::configured("enforceQuota=true\n", "");
+    let znode = format!("{} --servers {}", binary("znode").display(), server.address());
+    let mut mount = server.mount(&[]).with_shell(|shell| shell.variable("Z", znode));
+    mount.sh("mkdir q d; $Z quota set /q --hard-bytes 8; echo old | tee f d/@data").ok();
+    let losses = [
+        "echo much too long > q/t",
+        "echo one > q/t; echo much too long > q/t",
+        "echo much too long > q/t; touch q/t; chmod 600 q/t; cat q/t",
+        "echo much too long > q/u; mv q/u q/t",
+        "head -c 2000000 /dev/zero > q/t",
+        "mkdir l@pid=$$; { echo x; $Z rm /l; } > q/t",
+    ];
+    for (number, loss) in losses.into_iter().enumerate() {
+        mount.sh(&format!("rm -f q/t; {loss}; exit $?"));
+        if number == 1 {
+            mount.take_over(&[&server.address()]);
+        }
+        for target in ["f", "d/@data", "item-@seq", "g@eph", "g@pid=1"] {
+            mount.sh(&format!("mv q/t {target}")).fails("Input/output error");
+        }
+        assert_eq!(mount.sh("cat f d/@data; echo [gi]*").ok(), "old\nold\n[gi]*\n", "{loss}");
+    }
+    let repairs = ["echo new > q/t", "echo new >> q/t", ": > q/t", "$Z set /q/t new"];
+    for repair in repairs {
+        mount.sh("rm -f q/t; echo much too long > q/t; exit $?");
+        mount.sh(&format!("{repair}; mv q/t f")).ok();
+    }
+}

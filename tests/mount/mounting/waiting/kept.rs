@@ -171,6 +171,27 @@ fn kept_data_is_dropped_and_reported_if_its_lock_is_lost() {
     }
 }
 
+/// Runs `gen new > t && mv t f` after each command, in a directory of its own, and lets `gen` end
+/// in an outage that expires the session. Returns the exit codes, and the values of `f`.
+fn publish_in_an_outage(commands: &[&str]) -> (Vec<i32>, String) {
+    let host = Host::new("hard", "for n in `seq 0 4`; do mkdir $n; echo old >$n/f; done");
+    host.mount.sh("touch w/alive@eph").ok();
+    let script = |(n, command)| format!("cd {n}; {command}; (gen new >t) && mv t f; exit");
+    let mut scripts: Vec<_> = (0..).zip(commands).map(|it| start(&host, &script(it))).collect();
+    host.cut();
+    host.go_on();
+    wait_until("the session ends", LIMIT, || host.client().stat("/w/alive").is_none());
+    host.link.mend();
+    let codes = scripts.iter_mut().map(Background::code).collect();
+    (codes, at_last(&host, &format!("cat [0-{}]/f", commands.len() - 1)))
+}
+
+#[test]
+fn a_file_whose_kept_data_was_dropped_replaces_nothing() {
+    let outcome = publish_in_an_outage(&["mkdir l@eph", "(set -C; : >l@eph)"]);
+    assert_eq!(outcome, (vec![1, 1], "old old\n".into()));
+}
+
 #[test]
 fn a_mount_that_stops_in_an_outage_reports_its_kept_data() {
     let mut host = Host::new("hard", ":");

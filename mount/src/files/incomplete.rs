@@ -1,0 +1,84 @@
+//! The files that lack data which this mount has dropped, and that nobody has written since. Such a
+//! file must not replace another: `gen > t && mv t f` would publish a part, or nothing. No I/O.
+
+use std::num::NonZeroUsize;
+
+use lru::LruCache;
+use znodefs::{Stat, Zxid};
+
+use crate::caller::processes::Opening;
+use crate::formats::{Convert, convert, v6};
+
+const FILES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
+
+/// By path, since the kernel may forget an inode before the rename.
+pub(crate) struct IncompleteFiles(LruCache<String, Gap>);
+
+#[derive(Clone, Copy)]
+struct Gap {
+    /// A znode with a later mzxid has been written again.
+    as_of: Zxid,
+    /// The open file that has lost the data. If it only goes on, the gap remains.
+    writer: Opening,
+}
+
+impl Default for IncompleteFiles {
+    fn default() -> IncompleteFiles {
+        IncompleteFiles(LruCache::sparse(FILES_MAX))
+    }
+}
+
+impl IncompleteFiles {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns whether the znode at a path lacks data.
+    pub(crate) fn contains(&self, path: &str, stat: &Stat) -> bool {
+        self.0.peek(path).is_some_and(|gap| stat.mzxid <= gap.as_of)
+    }
+
+    /// Records a loss. `as_of` is the last transaction that the mount has seen.
+    pub(crate) fn dropped(&mut self, path: &str, writer: Opening, as_of: Zxid) {
+        self.0.put(path.into(), Gap { as_of, writer });
+    }
+
+    /// Records a write or a truncation. `begins` is true if it does not continue the writer's
+    /// value.
+    pub(crate) fn written(&mut self, path: &str, writer: Opening, begins: bool) {
+        if begins || !self.is_writer(path, writer) {
+            self.0.pop(path);
+        }
+    }
+
+    /// Returns whether the file at a path lacks data of this open file.
+    pub(crate) fn is_writer(&self, path: &str, writer: Opening) -> bool {
+        self.0.peek(path).is_some_and(|gap| gap.writer == writer)
+    }
+
+    /// Records a transaction that has set a znode's data without filling the gap, as `touch` does.
+    pub(crate) fn kept(&mut self, path: &str, before: &Stat, zxid: Zxid) {
+        if let Some(gap) = self.0.peek_mut(path).filter(|gap| before.mzxid <= gap.as_of) {
+            gap.as_of = gap.as_of.max(zxid);
+        }
+    }
+
+    /// Records that a rename has moved a znode, no later than the transaction `zxid`.
+    pub(crate) fn moved(&mut self, from: &str, before: &Stat, to: &str, zxid: Zxid) {
+        if let Some(gap) = self.0.pop(from).filter(|gap| before.mzxid <= gap.as_of) {
+            self.dropped(to, gap.writer, zxid);
+        }
+    }
+
+    pub(crate) fn save(&self) -> Vec<(String, v6::Gap)> {
+        self.0.iter().rev().map(|(path, gap)| (path.clone(), gap.to_saved())).collect()
+    }
+
+    pub(crate) fn load(&mut self, saved: Vec<(String, v6::Gap)>) {
+        for (path, gap) in saved {
+            self.0.put(path, Gap::from_saved(gap));
+        }
+    }
+}
+
+convert!(struct Gap = v6::Gap { as_of, writer });

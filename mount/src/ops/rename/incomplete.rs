@@ -1,0 +1,62 @@
+//! Renames of a file whose data [was dropped](crate::files::incomplete). It may get an unused name,
+//! but neither replace a file nor become a special znode.
+
+use std::ffi::OsStr;
+
+use fuser::Errno;
+
+use super::RenameKind;
+use crate::cache::Inode;
+use crate::failure::{Failure, Result};
+use crate::naming;
+use crate::ops::Filesystem;
+use crate::ops::lifetimes::path_of;
+use crate::ops::lookup::refresh::refresh;
+
+/// Runs `rename` with the kind of rename that the files allow.
+pub(super) async fn guard<F: Future<Output = Result<()>>>(
+    fs: &Filesystem,
+    [from, to]: [(u64, &OsStr); 2],
+    kind: RenameKind,
+    rename: impl FnOnce(RenameKind) -> F,
+) -> Result<()> {
+    let mut found = find(fs, from).await?;
+    if kind == RenameKind::Exchange && found.is_none() {
+        found = find(fs, to).await?;
+    }
+    let Some(file) = found else { return rename(kind).await };
+    let refusal = || {
+        let reason = "data written to this file was lost, so it may not replace another (write it \
+                      again)";
+        Failure::explained(Errno::EIO, &file.path, reason)
+    };
+    if kind == RenameKind::Exchange || to.1.to_str().is_some_and(naming::has_suffix) {
+        return Err(refusal());
+    }
+    rename(RenameKind::NoReplace).await.map_err(|failure| match failure.errno() {
+        Errno::EEXIST if kind == RenameKind::Replace => refusal(),
+        // mv(1) would remove the target and copy.
+        Errno::EXDEV => refusal(),
+        _ => failure,
+    })
+}
+
+/// Returns the file with this name if it is incomplete.
+async fn find(fs: &Filesystem, (parent, name): (u64, &OsStr)) -> Result<Option<Inode>> {
+    let held = || {
+        let path = match name == naming::DATA {
+            true => fs.cache.inode(parent).ok()?.path.to_string(),
+            false => path_of(fs, (parent, name))?,
+        };
+        let is_it = |it: &&Inode| it.parent == parent && !it.shape.is_directory();
+        fs.cache.inodes().at_path(&path).find(is_it).cloned()
+    };
+    let is_incomplete =
+        |file: &Inode| fs.committer.incomplete.lock().contains(&file.path, &file.znode.stat);
+    let Some(file) = held() else { return Ok(None) };
+    // The commit of the last close may still fail.
+    fs.barriers.settle(file.number).await;
+    let Some(file) = held().filter(is_incomplete) else { return Ok(None) };
+    // Another client may have written it again.
+    Ok(Some(Box::pin(refresh(fs, &file)).await?).filter(is_incomplete))
+}
