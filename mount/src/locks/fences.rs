@@ -95,7 +95,8 @@ impl Locks {
     /// Like [`Locks::held_by`] for fenced locks. A lock of a lock area without a PID is unfenced
     /// and omitted once the process that took it has exited.
     async fn fenced_for(&self, thread: u32, counts: impl Fn(&Lock) -> bool) -> Vec<Arc<Fence>> {
-        let select = |registry: &Registry| ids(registry.fenced().filter(|lock| counts(lock)));
+        let select =
+            |registry: &Registry| ids(registry.fenced().filter(|it| it.excludes() && counts(it)));
         // Read the processes that took the locks before the await, during which another call may
         // unfence a lock.
         let mut takers = self.registry().takers();

@@ -81,8 +81,8 @@ pub(crate) struct LockZnode {
     /// The process of `@pid=N`.
     pub process: Option<ProcessId>,
     pub is_directory: bool,
-    /// Whether the znode provides mutual exclusion. False for a file like `member@pid=N` or
-    /// `quiet@ttl=1h` that was created without `O_EXCL`.
+    /// Whether the znode provides mutual exclusion. False for a file like `web1@eph`,
+    /// `member@pid=N` or `quiet@ttl=1h` that was created without `O_EXCL`.
     pub excludes: bool,
 }
 
@@ -93,6 +93,11 @@ impl Lock {
 
     pub(crate) fn znode(&self) -> Option<&LockZnode> {
         if let LockKind::Znode(znode) = &self.kind { Some(znode) } else { None }
+    }
+
+    /// Returns whether this is a lock in the strict sense, whose loss concerns its holder's writes.
+    pub(crate) fn excludes(&self) -> bool {
+        self.znode().is_none_or(|znode| znode.excludes)
     }
 
     pub(crate) fn own_znode(&self) -> Option<OwnZnode> {
@@ -327,14 +332,14 @@ impl Registry {
     pub(crate) fn enter(&mut self, session: SessionId) {
         if std::mem::replace(&mut self.session, session) != session {
             let ended = ids(self.locks.values().filter(|lock| lock.fence.is_raised(session)));
-            ended.into_iter().for_each(|id| self.lose(id));
+            ended.into_iter().for_each(|id| self.lose_znode(id));
         }
     }
 
     /// Records that a znode is gone although its holder has not removed it.
     pub(crate) fn lose_znode(&mut self, id: LockId) {
         let Some(lock) = self.get(id).filter(|lock| !lock.is_lost()) else { return };
-        if lock.znode().is_some_and(|znode| !znode.excludes) {
+        if !lock.excludes() {
             self.spare_holder(id);
         }
         self.lose(id);

@@ -1,6 +1,6 @@
-//! Locks such as `NAME@eph`, whose holders may go on writing after a loss. But if `-o hard` delays
-//! a close during the outage that loses the lock, that close must not commit: without the option it
-//! would have failed.
+//! Locks such as `mkdir NAME@eph`, whose holders may go on writing after a loss. But if `-o hard`
+//! delays a close during the outage that loses the lock, that close must not commit: without the
+//! option it would have failed.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ impl Locks {
     /// Returns the fences of a thread's unfenced locks that [count as held](Locks::counts_as_held).
     pub(crate) async fn unfenced_of(&self, thread: u32, session: SessionId) -> Vec<Arc<Fence>> {
         let counts = |registry: &Registry, lock: &Lock| {
-            !registry.is_fenced(lock.id()) && self.counts_as_held(lock, session)
+            lock.excludes() && !registry.is_fenced(lock.id()) && self.counts_as_held(lock, session)
         };
         let has_any = |registry: &Registry| registry.all().any(|lock| counts(registry, lock));
         if !has_any(&self.registry()) {

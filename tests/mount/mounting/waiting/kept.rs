@@ -193,6 +193,17 @@ fn a_file_whose_kept_data_was_dropped_replaces_nothing() {
 }
 
 #[test]
+fn a_registration_is_no_lock_and_costs_no_output() {
+    let registrations = [
+        "echo ip >web1@eph",
+        "touch web1@eph",
+        "echo ip >web1@pid=$$",
+        "echo ip >u; mv u web1@eph",
+    ];
+    assert_eq!(publish_in_an_outage(&registrations), (vec![0; 4], "new new new new\n".into()));
+}
+
+#[test]
 fn a_mount_that_stops_in_an_outage_reports_its_kept_data() {
     let mut host = Host::new("hard", ":");
     let mut script = start(&host, "gen kept >>d/a");
