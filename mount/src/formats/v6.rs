@@ -3,12 +3,14 @@
 use serde::{Deserialize, Serialize};
 use znodefs::Zxid;
 
-use super::v1::Opening;
+use super::v1::{LockId, Opening};
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Format6 {
     /// By path, oldest first.
     pub incomplete: Vec<(String, Gap)>,
+    /// The lost locks whose holders have looked up their names.
+    pub looked_up: Vec<LockId>,
 }
 
 /// Data that was dropped from a file.

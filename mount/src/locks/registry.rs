@@ -150,6 +150,8 @@ pub(crate) struct Registry {
     /// For each lock of a lock area without a PID, the process that took it. The lock is fenced
     /// until that process exits.
     takers: BTreeMap<LockId, ProcessId>,
+    /// The lost and fenced locks whose holders have looked up their names since the loss.
+    pub looked_up: BTreeSet<LockId>,
     /// Dropping a lock's sender cancels the task that waits for the lock's process to exit.
     tasks: BTreeMap<LockId, oneshot::Sender<()>>,
     pub store: Option<Box<dyn FenceStore>>,
@@ -301,6 +303,7 @@ impl Registry {
 
     pub(crate) fn unfence(&mut self, id: LockId) {
         self.takers.remove(&id);
+        self.looked_up.remove(&id);
         if self.fenced.remove(&id) {
             self.generation += 1;
             self.store.iter_mut().for_each(|store| store.put(id, None));

@@ -2,6 +2,7 @@
 //! which other mounts leave that lock alone. The lock is an `@eph` file or an `@eph,container`
 //! directory, which [`pid_file`] may turn into an `@pid=` lock.
 
+mod next_job;
 mod pid_file;
 mod renames;
 mod taker;
@@ -12,13 +13,16 @@ use znodefs::{Stat, path};
 
 use super::Filesystem;
 use crate::cache::Inode;
+use crate::caller::Caller;
 use crate::caller::processes::inspect;
+use crate::caller::program::Program;
 use crate::failure::{Failure, Result};
 use crate::locks::warnings::Topic;
 use crate::metadata::Metadata;
 use crate::naming::HOLDER;
 use crate::tree::Znode;
 use crate::tree::lock_directory::may_be_lock_directory;
+pub(super) use next_job::{left_behind, note_lookup};
 pub(super) use pid_file::{note_removed, note_value, note_write};
 pub(super) use renames::{
     adapt_lifetime, may_move_directory, note_locked, note_renamed, set_ordinary,
@@ -41,6 +45,12 @@ enum OwningMount {
 
 pub(super) fn is_area(fs: &Filesystem, directory: u64) -> bool {
     fs.cache.inodes().get(directory).is_some_and(|it| is_lock_area(&it.znode.acl))
+}
+
+/// Returns whether a caller's exclusive creation in a lock area is a lock. It is none for commands
+/// such as `mkdir -p`, which accept an existing name.
+pub(super) async fn takes_lock(caller: Caller) -> bool {
+    caller.inspect(Caller::program).await != Program::Idempotent
 }
 
 /// Returns whether `/proc` shows a thread in mkdir(2) or a similar call in a lock area. Its

@@ -10,7 +10,7 @@ use fuser::{Errno, FileAttr};
 
 use super::directories::ListingValidity;
 use super::files::{self, Opened};
-use super::lifetimes::path_of;
+use super::lifetimes::{has_fence, path_of};
 use super::lookup::{self, LookupReply, seen_by};
 use super::{Filesystem, create};
 use crate::cache::recent::Act;
@@ -91,6 +91,11 @@ pub(crate) fn entry_validity(
     (parent, name): (u64, &OsStr),
     number: u64,
 ) -> Validity {
+    // The mount must see it when the old holder of a lock looks at the next holder's.
+    let has_locks = fs.locks.registry().fenced().next().is_some();
+    if has_locks && path_of(fs, (parent, name)).is_some_and(|path| has_fence(fs, &path)) {
+        return Validity::default();
+    }
     let view = fs.cache.lock();
     // A dentry with a suffix is never cached, since its inode depends on who holds the znode.
     let name = name.to_str().filter(|name| !has_suffix(name));

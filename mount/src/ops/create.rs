@@ -86,11 +86,9 @@ impl NewFile<'_> {
     }
 
     /// Turns an exclusive creation without a suffix into a lock if its directory is a lock area.
-    /// Commands such as `mkdir -p`, which accept an existing name, take no lock.
     async fn apply_lock_area(&mut self, caller: Caller, directory: &Znode) {
         let is_in_area = is_lock_area(&directory.acl);
-        self.is_area_lock =
-            is_in_area && caller.inspect(Caller::program).await != Program::Idempotent;
+        self.is_area_lock = is_in_area && area::takes_lock(caller).await;
         self.is_area = is_in_area && !self.is_area_lock && self.is_directory();
         self.suffix.ephemeral = self.is_area_lock;
         self.suffix.container = self.is_area_lock && self.is_directory();

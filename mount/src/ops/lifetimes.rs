@@ -32,14 +32,19 @@ pub(crate) enum Mutation<'a> {
 }
 
 /// Runs a change, unless its caller has lost a lock. Such a caller may still take the lock again,
-/// and an attempt to remove the lock lifts its fence.
+/// or [go on to another](area::left_behind). An attempt to remove the lock lifts its fence.
 pub(crate) async fn guard<T>(
     fs: &Filesystem,
     caller: Caller,
     mutation: Mutation<'_>,
     change: impl Future<Output = Result<T>>,
 ) -> Result<T> {
+    let left = match mutation {
+        Mutation::Creates(parent, name) => area::left_behind(fs, caller, (parent, name)).await,
+        _ => Vec::new(),
+    };
     let retaken = match mutation {
+        _ if !left.is_empty() => left.first().map(|(_, requested)| requested.clone()),
         Mutation::Creates(parent, name) if area::is_area(fs, parent) => path_of(fs, (parent, name)),
         Mutation::Creates(parent, name) | Mutation::OpensOrCreates(parent, name)
             if name.to_str().is_some_and(naming::has_suffix) =>
@@ -49,7 +54,9 @@ pub(crate) async fn guard<T>(
         _ => None,
     };
     let result = fs.locks.guard(caller.thread, retaken, change).await;
-    if let (Err(_), Mutation::Removes(parent, name)) = (&result, mutation) {
+    if result.is_ok() {
+        left.into_iter().for_each(|(id, _)| fs.locks.registry().unfence(id));
+    } else if let Mutation::Removes(parent, name) = mutation {
         Box::pin(give_back_if_lost(fs, caller, (parent, name))).await;
     }
     result
@@ -67,12 +74,13 @@ pub(super) fn path_of(fs: &Filesystem, (parent, name): (u64, &OsStr)) -> Option<
 }
 
 /// Returns whether a lost lock at this path still stops its holder's changes.
-fn has_fence(fs: &Filesystem, path: &str) -> bool {
-    fs.locks.registry().fenced().any(|lock| lock.is_lost() && lock.is_znode_at(path))
+pub(super) fn has_fence(fs: &Filesystem, path: &str) -> bool {
+    let registry = fs.locks.registry();
+    registry.at(path).any(|lock| lock.is_lost() && registry.is_fenced(lock.id()))
 }
 
 /// Returns the lost znodes at a path for which the caller is fenced.
-async fn fences_at(fs: &Filesystem, caller: Caller, path: &str) -> Vec<LockId> {
+pub(super) async fn fences_at(fs: &Filesystem, caller: Caller, path: &str) -> Vec<LockId> {
     let lost = fs.locks.lost_by(caller.thread).await;
     let registry = fs.locks.registry();
     ids(lost.iter().filter_map(|it| registry.get(it.id)).filter(|lock| lock.is_znode_at(path)))

@@ -80,7 +80,10 @@ impl Filesystem {
             misses: self.misses.save(),
             unfenced: self.files.save(|file| file.fences().unfenced.to_saved()),
         };
-        let v6 = v6::Format6 { incomplete: self.committer.incomplete.lock().save() };
+        let v6 = v6::Format6 {
+            incomplete: self.committer.incomplete.lock().save(),
+            looked_up: self.locks.registry().looked_up.to_saved(),
+        };
         (saved, Extensions { v2, v3, v4, v5, v6 })
     }
 
@@ -90,7 +93,8 @@ impl Filesystem {
     pub(crate) fn load(&self, saved: SavedFilesystem, extensions: Extensions) -> InheritedLocks {
         let Extensions { v2, v3, v4, v5, v6 } = extensions;
         let SavedLocks { registry, queues, deletions } = saved.locks;
-        let registry = Registry::from_saved(registry);
+        let mut registry = Registry::from_saved(registry);
+        registry.looked_up = Convert::from_saved(v6.looked_up);
         self.tree.load(saved.tree);
         self.cache.lock().load(saved.view, v3, v4);
         if self.tree.behavior().fresh {

@@ -1,5 +1,6 @@
 //! Lock areas: who may change a lock, and what ends it.
 
+mod next_job;
 mod ordinary;
 
 use std::time::Duration;

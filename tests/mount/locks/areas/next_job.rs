@@ -1,0 +1,61 @@
+//! A worker that has lost its lock in an area, and goes on to the next job.
+
+use znodefs_tests::{Mount, Znoded};
+
+use super::hosts;
+
+/// Runs a worker that takes `run/job1` and loses it, perhaps to a host that then takes it. Returns
+/// the worker's results of `steps` and of a final write.
+fn work([here, there]: &[Mount; 2], steps: &[&str], is_taken: bool) -> String {
+    let program = r#"
+import errno, os, shutil, subprocess, sys
+os.mkdir("run/job1")
+subprocess.run(os.environ["LOSE"], shell=True, check=True)
+for step in sys.argv[1:] + ["open(\"out\", \"w\").close()"]:
+    try: exec(step); print("ok", end=" ")
+    except OSError as error: print(errno.errorcode[error.errno], end=" ")
+"#;
+    let take = if is_taken { format!("mkdir {}/run/job1;", there.display()) } else { "".into() };
+    let lose = format!("znode rm -r /run/job1; {take} sync -d .");
+    let steps: String = steps.iter().map(|step| format!(" '{step}'")).collect();
+    let results = here.sh(&format!("LOSE='{lose}' python3 -c '{program}'{steps}")).ok();
+    here.sh("znode rm -r /run; rm -f out; znode locks --create-area /run; sync -d .").ok();
+    there.sh("sync -d .").ok();
+    results.trim_end().into()
+}
+
+#[test]
+fn a_worker_is_free_once_it_has_looked_at_its_lost_lock_and_takes_another() {
+    let server = Znoded::start();
+    let hosts = hosts(&server);
+    let next = r#"os.mkdir("run/job2")"#;
+    let looks = [
+        r#"shutil.rmtree("run/job1", ignore_errors=True)"#,
+        r#"os.path.isdir("run/job1") and None"#,
+    ];
+    for (look, is_taken) in [(looks[0], false), (looks[1], false), (looks[1], true)] {
+        assert_eq!(work(&hosts, &[look, next], is_taken), "ok ok ok", "{look} {is_taken}");
+    }
+    let as_file = r#"open("run/job2", "x").close()"#;
+    assert_eq!(work(&hosts, &[looks[0], as_file], false), "ok ok ok");
+    let script = "mkdir run/job1; znode rm -r /run/job1; sync -d .
+        [ -d run/job1 ] && rmdir run/job1; mkdir run/job2 && touch out";
+    hosts[0].sh(script).ok();
+}
+
+#[test]
+fn a_worker_that_only_goes_on_stays_fenced() {
+    let server = Znoded::start();
+    let hosts = hosts(&server);
+    let look = r#"os.path.isdir("run/job1")"#;
+    let no_locks = [
+        r#"open("run/plain", "w")"#,
+        r#"os.mkdir("elsewhere@eph")"#,
+        r#"subprocess.run("! mkdir -p run/d", shell=True, check=True); os.mkdir("d")"#,
+    ];
+    assert_eq!(work(&hosts, &[look], false), "ok ESTALE");
+    assert_eq!(work(&hosts, &[r#"os.mkdir("run/inner")"#], false), "ESTALE ESTALE");
+    for change in no_locks {
+        assert_eq!(work(&hosts, &[look, change], false), "ok ESTALE ESTALE", "{change}");
+    }
+}
