@@ -5,6 +5,7 @@
 mod fences;
 pub(crate) mod holder;
 pub(crate) mod queues;
+mod refusals;
 pub(crate) mod registry;
 pub(crate) mod saved;
 pub(crate) mod table;
@@ -50,6 +51,8 @@ pub(crate) struct Locks {
     /// left.
     background_tasks: Arc<()>,
     deletions: Mutex<Vec<Weak<OwnZnode>>>,
+    /// Lock order: `registry`, then `refusals`.
+    refusals: Mutex<refusals::Refusals>,
     warnings: Mutex<Limiter<(warnings::Topic, String)>>,
 }
 
@@ -72,6 +75,7 @@ impl Locks {
             verified: AtomicU64::new(0),
             background_tasks: Arc::default(),
             deletions: Mutex::default(),
+            refusals: Mutex::default(),
             warnings: Mutex::new(Limiter::once_per_minute()),
         }
     }

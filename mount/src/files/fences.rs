@@ -76,8 +76,9 @@ impl Committer {
             // In `job > f`, the shell's truncation is still buffered. Fence it too, or it would
             // erase what the next holder writes.
             if !has_data {
-                self.set_fences(file, Fences { writer: None, ..fences });
+                self.set_fences(file, Fences { writer: None, ..fences.clone() });
             }
+            Box::pin(self.locks.note_refusal(thread, &fences.all)).await;
             return Err(refusal);
         }
         if has_data && !file.fences().is_under(&fences.all) {

@@ -182,6 +182,7 @@ impl Locks {
             let before = losses();
             let lost = self.lost_by(thread).await;
             if !lost.is_empty() && !self.is_retaking(thread, retaken).await {
+                Box::pin(self.note_refusal(thread, &lost)).await;
                 self.check_kept(&lost, "")?;
             }
             if losses() <= before && self.is_verified() {

@@ -1,8 +1,8 @@
 //! A worker that has lost its lock in an area, and goes on to the next job.
 
-use znodefs_tests::{Mount, Znoded};
+use znodefs_tests::{Mount, Znoded, wait_until};
 
-use super::hosts;
+use super::{SOON, hold, hosts};
 
 /// Runs a worker that takes `run/job1` and loses it, perhaps to a host that then takes it. Returns
 /// the worker's results of `steps` and of a final write.
@@ -58,4 +58,21 @@ fn a_worker_that_only_goes_on_stays_fenced() {
     for change in no_locks {
         assert_eq!(work(&hosts, &[look, change], false), "ok ESTALE ESTALE", "{change}");
     }
+}
+
+#[test]
+fn problems_names_a_fenced_process_while_it_is_fenced() {
+    let server = Znoded::start();
+    let [here, _] = hosts(&server);
+    let lose = "mkdir run/job1; znode rm -r /run/job1; sync -d .; touch out || true";
+    let mut worker = hold(&here, lose);
+    let (pid, problems) = (worker.process().pid(), here.sh("cat @status/problems").ok());
+    assert_eq!(problems.lines().count(), 1, "{problems}");
+    for part in [&format!("process {pid} ("), "/run/job1", "'rmdir'", &format!("'kill {pid}'")] {
+        assert!(problems.contains(part), "{part}: {problems}");
+    }
+    drop(worker);
+    wait_until("the line is gone", SOON, || here.sh("cat @status/problems").ok().is_empty());
+    let _freed = hold(&here, &format!("{lose}; rmdir run/job1 || true"));
+    assert_eq!(here.sh("cat @status/problems").ok(), "");
 }
