@@ -2,6 +2,7 @@
 //! [`holder`], and [`fences`] stop a holder that has lost its lock. File locks wait in [`queues`].
 //! Start with "Life of a lock" in `ARCHITECTURE.md`.
 
+pub(crate) mod ephemerals;
 mod fences;
 pub(crate) mod holder;
 pub(crate) mod queues;
@@ -51,6 +52,8 @@ pub(crate) struct Locks {
     /// left.
     background_tasks: Arc<()>,
     deletions: Mutex<Vec<Weak<OwnZnode>>>,
+    /// Lock order: `ephemerals`, then `registry`.
+    ephemerals: Mutex<ephemerals::Ephemerals>,
     /// Lock order: `registry`, then `refusals`.
     refusals: Mutex<refusals::Refusals>,
     warnings: Mutex<Limiter<(warnings::Topic, String)>>,
@@ -75,6 +78,7 @@ impl Locks {
             verified: AtomicU64::new(0),
             background_tasks: Arc::default(),
             deletions: Mutex::default(),
+            ephemerals: Mutex::default(),
             refusals: Mutex::default(),
             warnings: Mutex::new(Limiter::once_per_minute()),
         }
@@ -94,6 +98,7 @@ impl Locks {
 
     /// Marks the locks at a path as lost after a watch event has reported the znode's deletion.
     pub(crate) fn znode_deleted(self: &Arc<Self>, path: &str, zxid: Option<Zxid>) {
+        self.ephemerals().removed(path);
         let gone = self.registry().lose_older(path, zxid);
         self.review(gone);
     }
@@ -101,6 +106,7 @@ impl Locks {
     /// Checks every lock with the servers after the connection or the session has changed.
     pub(crate) fn review_all(self: &Arc<Self>) {
         self.tree.note_missed_events();
+        drop(self.ephemerals());
         let all = ids(self.registry().all());
         self.review(all);
     }
@@ -198,6 +204,7 @@ impl Locks {
         removal: impl Future<Output = Result<()>>,
     ) -> Result<Option<Lock>> {
         let ((), lock) = self.leave(thread, path, removal).await?;
+        self.ephemerals().removed(path);
         let is_named = |id| {
             names_holder && self.registry().get(id).is_some_and(|it| it.holder.is_one_process())
         };
@@ -218,8 +225,17 @@ impl Locks {
         ends_source: bool,
         rename: impl Future<Output = Result<Option<HashMap<String, Stat>>>>,
     ) -> Result<Option<HashMap<String, Stat>>> {
+        // The echo of the rename removes the old paths.
+        let ephemerals = self.ephemerals().renamed(from, to);
         let renamed = self.leave(thread, to, self.leave(thread, from, rename)).await?;
         let ((Some(stats), source), target) = renamed else { return Ok(None) };
+        self.ephemerals().made_again(to);
+        for (path, file) in ephemerals {
+            self.ephemerals().removed(&format!("{from}{}", &path[to.len()..]));
+            if !ends_source {
+                self.ephemerals().add(path, file);
+            }
+        }
         self.locked_files(from).iter().for_each(|(_, path)| self.warn_renamed(path));
         self.removed(source.filter(|_| keeps_target || ends_source));
         self.removed(target.filter(|_| !keeps_target));

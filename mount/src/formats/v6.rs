@@ -1,8 +1,11 @@
 //! What format 6 appends: what the mount remembers about files beyond their inodes.
 
-use serde::{Deserialize, Serialize};
-use znodefs::Zxid;
+use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+use znodefs::{SessionId, Zxid};
+
+use super::Map;
 use super::v1::{LockId, Opening};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -11,6 +14,7 @@ pub(crate) struct Format6 {
     pub incomplete: Vec<(String, Gap)>,
     /// The lost locks whose holders have looked up their names.
     pub looked_up: Vec<LockId>,
+    pub ephemerals: Ephemerals,
 }
 
 /// Data that was dropped from a file.
@@ -18,4 +22,17 @@ pub(crate) struct Format6 {
 pub(crate) struct Gap {
     pub as_of: Zxid,
     pub writer: Opening,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Ephemerals {
+    pub session: SessionId,
+    pub live: Map<String, Ephemeral>,
+    pub expired: Map<String, (Ephemeral, Duration)>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Ephemeral {
+    pub requested: String,
+    pub lock: Option<LockId>,
 }

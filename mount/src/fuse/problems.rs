@@ -34,7 +34,8 @@ pub(super) fn of_cache(fs: &Filesystem) -> Vec<String> {
 /// Returns one line for each problem that may name a file.
 pub(super) fn of_files(fs: &Filesystem) -> Vec<String> {
     let of_cache = fs.cache.lock().sweeper().problems();
-    [of_cache, fs.committer.problems(), fs.locks.refused_processes()].concat()
+    [of_cache, fs.committer.problems(), fs.locks.refused_processes(), fs.locks.expired_files()]
+        .concat()
 }
 
 /// Returns one line for each problem of the connection.

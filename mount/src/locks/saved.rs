@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::Locks;
-use crate::formats::Convert;
 use crate::formats::v1::{self, SavedLocks};
+use crate::formats::{Convert, v6};
 use crate::locks::queues::take_over::Waiter;
 use crate::locks::registry::Registry;
 use crate::tree::own_znode::OwnZnode;
@@ -44,7 +44,8 @@ impl Locks {
         SavedLocks { registry, queues: self.queues.save(), deletions: self.deletions().to_saved() }
     }
 
-    pub(crate) fn load_registry(&self, registry: Registry) {
+    pub(crate) fn load(&self, registry: Registry, ephemerals: v6::Ephemerals) {
+        *self.ephemerals.lock() = Convert::from_saved(ephemerals);
         *self.registry.lock() = registry;
     }
 

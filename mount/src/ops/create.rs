@@ -386,6 +386,7 @@ async fn create_znode(
         stat,
         is_directory,
         is_exclusive: new.exclusive,
+        is_area_lock: new.is_area_lock,
         is_current: as_of.is_some(),
         suffix: *suffix,
         lineage,

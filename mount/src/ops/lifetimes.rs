@@ -178,6 +178,9 @@ pub(super) async fn holds(
 
 /// Notices that another client has broken a lock, or that the holder of a lock directory is gone.
 pub(crate) fn check_locks(fs: &Arc<Filesystem>, event: &WatchedEvent) {
+    if event.event_type == EventType::NodeCreated {
+        fs.locks.ephemerals().made_again(&event.path);
+    }
     if event.event_type != EventType::NodeDeleted {
         return;
     }

@@ -15,6 +15,7 @@ use crate::failure::{Failure, Result};
 use crate::files::commit::Committer;
 use crate::kernel::Waiting;
 use crate::locks::Locks;
+use crate::locks::ephemerals::Ephemeral;
 use crate::locks::holder::Holder;
 use crate::locks::registry::{Lock, LockId, LockKind, LockZnode};
 use crate::naming::suffix::Suffix;
@@ -26,6 +27,8 @@ pub(super) struct NewZnode {
     pub stat: Stat,
     pub is_directory: bool,
     pub is_exclusive: bool,
+    /// Whether `suffix` comes from a lock area.
+    pub is_area_lock: bool,
     /// Whether the mount knows that the znode has not been deleted since its creation.
     pub is_current: bool,
     pub suffix: Suffix,
@@ -67,7 +70,16 @@ pub(super) async fn describe_holder(fs: &Filesystem, caller: Caller, named: Opti
 
 /// Registers a new znode if it is a lock, with the thread and the file handle that have created it.
 pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle: Option<u64>) {
+    fs.locks.ephemerals().made_again(&new.requested);
+    let is_wanted = new.suffix.is_ephemeral() && !new.is_area_lock;
+    let ephemeral = is_wanted.then(|| (new.path.clone(), new.requested.clone()));
+    let remember = |lock| {
+        if let Some((path, requested)) = ephemeral {
+            fs.locks.ephemerals().add(path, Ephemeral { requested, lock });
+        }
+    };
     if !is_lock(new.suffix) {
+        remember(None);
         return forget_lost(fs, thread, new).await;
     }
     let (process, ended) = new.process.unzip();
@@ -100,6 +112,7 @@ pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle
         let lock = Lock { path: new.path, holder, since, handles, kind, fence, is_leaving: false };
         registry.begin(lock, is_fenced)
     };
+    remember(is_fenced.then_some(fence.id));
     if let Some((lock, name)) = named {
         let is_held = |path: &str| fs.locks.registry().at(path).any(|lock| !lock.is_lost());
         fs.tree.publish_holder_name(lock, &name, is_held);

@@ -80,9 +80,11 @@ impl Filesystem {
             misses: self.misses.save(),
             unfenced: self.files.save(|file| file.fences().unfenced.to_saved()),
         };
+        let ephemerals = self.locks.ephemerals().to_saved();
         let v6 = v6::Format6 {
             incomplete: self.committer.incomplete.lock().save(),
             looked_up: self.locks.registry().looked_up.to_saved(),
+            ephemerals,
         };
         (saved, Extensions { v2, v3, v4, v5, v6 })
     }
@@ -109,7 +111,7 @@ impl Filesystem {
         self.committer.closes.load(v5.closes, &self.files);
         self.committer.load_unfenced(v5.unfenced, &registry);
         self.committer.incomplete.lock().load(v6.incomplete);
-        self.locks.load_registry(registry);
+        self.locks.load(registry, v6.ephemerals);
         self.listings.load(saved.directories);
         InheritedLocks { queues, deletions }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use znodefs_tests::{Background, Server, World, on_every_server, wait_until};
+use znodefs_tests::{Background, Server, World, Znoded, on_every_server, wait_until};
 
 use crate::wait_until_gone;
 
@@ -36,6 +36,31 @@ fn znodes_of_an_expired_session_are_not_created_again(server: &mut dyn Server) {
     world.sh("mkdir lock@pid=$$").ok();
     wait_until_gone(&world, "/lock");
     assert_eq!(world.sh("ls").ok(), "f\nzookeeper\n");
+}
+
+#[test]
+fn files_that_end_with_a_session_are_named_until_they_are_made_again() {
+    let server = Znoded::start();
+    let mut world = World::of(&server, &["-o", "session_timeout=4"]);
+    let script =
+        "mkdir d; echo ip > d/web1@eph; echo ip > d/n-@eph,seq; touch d/a@eph; mv d/a d/web2
+        touch d/removed@eph d/foreign@eph d/ended@pid=$$; rm d/removed";
+    world.sh(script).ok();
+    world.client().delete("/d/foreign").unwrap();
+    wait_until_gone(&world, "/d/ended");
+    world.sh("sync -d .").ok();
+    world.mount.process().signal(Signal::SIGSTOP);
+    wait_until_gone(&world, "/d/web1");
+    world.mount.process().signal(Signal::SIGCONT);
+    world.mount.process().wait_for_log("path=/d/web1");
+    let named =
+        |world: &World| world.sh("ls d; cut -d' ' -f1 @status/problems | grep ^/ | xargs").ok();
+    assert_eq!(named(&world), "/d/n-0000000001 /d/web1 /d/web2\n");
+    world.mount.take_over(&[&server.address()]);
+    world.sh("echo ip > d/web1@eph; echo ip > d/n-@eph,seq; rm d/*").ok();
+    assert_eq!(named(&world), "/d/web2\n");
+    world.client().create("/d/web2", Some(b"ip"));
+    assert_eq!(world.sh("sync -d .; cat @status/problems").ok(), "");
 }
 
 on_every_server![

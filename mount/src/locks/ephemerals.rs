@@ -1,0 +1,121 @@
+//! The ephemeral files that programs have asked for, as with `echo ip > web1@eph`. They end with an
+//! expired session although the host is healthy, and nothing makes them again. So the log and
+//! `@status/problems` name them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::MutexGuard;
+use znodefs::path::is_within;
+use znodefs::{SessionId, escape};
+
+use super::Locks;
+use super::registry::LockId;
+use crate::formats::{convert, v6};
+
+/// How long a file stays listed unless it is made again.
+const LISTED_FOR: Duration = Duration::from_secs(60 * 60);
+const LISTED_MAX: usize = 64;
+/// Files whose deletion by other clients goes unreported would accumulate.
+const FILES_MAX: usize = 10_000;
+
+const ADVICE: &str = "create it again; 'znode register' does so by itself";
+
+/// No I/O; time is an input.
+#[derive(Default)]
+pub(crate) struct Ephemerals {
+    session: SessionId,
+    /// The files of `session`, by path.
+    live: BTreeMap<String, Ephemeral>,
+    /// The files of earlier sessions by path, each with the time of its end.
+    expired: BTreeMap<String, (Ephemeral, Duration)>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Ephemeral {
+    /// The path without the counter of `@seq`.
+    pub requested: String,
+    /// With `@pid=N` or `@fd`, the registry's entry. Once that has ended, nobody misses the file.
+    pub lock: Option<LockId>,
+}
+
+impl Ephemerals {
+    /// Records the live session, and returns the paths of the files that have ended with the last.
+    fn enter(&mut self, session: SessionId, now: Duration) -> Vec<String> {
+        if std::mem::replace(&mut self.session, session) == session {
+            return Vec::new();
+        }
+        self.expired.retain(|_, (_, since)| now < *since + LISTED_FOR);
+        let ended = std::mem::take(&mut self.live);
+        let paths = ended.keys().cloned().collect();
+        self.expired.extend(ended.into_iter().map(|(path, file)| (path, (file, now))));
+        paths
+    }
+
+    pub(crate) fn add(&mut self, path: String, file: Ephemeral) {
+        if self.live.len() >= FILES_MAX {
+            self.live.pop_first();
+        }
+        self.live.insert(path, file);
+    }
+
+    /// Records that a znode of any kind was created at a path, or with that path and a counter.
+    pub(crate) fn made_again(&mut self, requested: &str) {
+        let from_path = self.expired.range(requested.to_string()..);
+        let same = from_path.take_while(|(path, _)| path.starts_with(requested));
+        let same = same.filter(|(path, (it, _))| *path == requested || it.requested == requested);
+        // One new `member-@eph,seq` stands for one old one.
+        if let Some(path) = same.map(|(path, _)| path.clone()).next() {
+            self.expired.remove(&path);
+        }
+    }
+
+    pub(crate) fn removed(&mut self, path: &str) {
+        self.live.remove(path);
+    }
+
+    /// Returns the files at and below `from`, with the paths that a rename to `to` gives them.
+    pub(super) fn renamed(&self, from: &str, to: &str) -> Vec<(String, Ephemeral)> {
+        let from_path = self.live.range(from.to_string()..);
+        let within = from_path.take_while(|(path, _)| path.starts_with(from));
+        let moved = |(path, file): (&String, &Ephemeral)| {
+            let path = format!("{to}{}", &path[from.len()..]);
+            (path.clone(), Ephemeral { requested: path, ..*file })
+        };
+        within.filter(|(path, _)| is_within(path, from)).map(moved).collect()
+    }
+}
+
+impl Locks {
+    /// Locks the table, after logging the files that have ended with a session.
+    pub(crate) fn ephemerals(&self) -> MutexGuard<'_, Ephemerals> {
+        let mut ephemerals = self.ephemerals.lock();
+        let ended = ephemerals.enter(self.tree.live_session(), self.tree.now());
+        for path in ended.iter().take(LISTED_MAX) {
+            tracing::warn!(%path, "an ephemeral file has ended with the expired session ({ADVICE})");
+        }
+        ephemerals
+    }
+
+    /// Returns one line for each file that has recently ended with a session, and is still missing.
+    pub(crate) fn expired_files(&self) -> Vec<String> {
+        let now = self.tree.now();
+        let ephemerals = self.ephemerals();
+        let registry = self.registry();
+        let is_in_use =
+            |id| registry.get(id).is_some_and(|it| !it.excludes() || registry.is_fenced(id));
+        let mut missed = ephemerals.expired.iter().filter(|(_, (file, since))| {
+            now < *since + LISTED_FOR && file.lock.is_none_or(is_in_use)
+        });
+        let describe = |(path, _): (&String, _)| {
+            format!("{} has ended with an expired session ({ADVICE})", escape::whole(path))
+        };
+        let mut lines: Vec<_> = missed.by_ref().take(LISTED_MAX).map(describe).collect();
+        let rest = missed.count();
+        lines.extend((rest > 0).then(|| format!("{rest} more files have ended with a session")));
+        lines
+    }
+}
+
+convert!(struct Ephemerals = v6::Ephemerals { session, live, expired });
+convert!(struct Ephemeral = v6::Ephemeral { requested, lock });
