@@ -30,6 +30,8 @@ enum Kind {
     Written,
     Deleted,
     Acl,
+    /// A child that the mount may not read was created or deleted.
+    HiddenChild,
 }
 
 /// The latest changes.
@@ -67,13 +69,22 @@ impl Journal {
         self.push(znode, Kind::Acl);
     }
 
+    /// Records that a directory may have a new child, whose name the mount is not told. That only
+    /// concerns [`Journal::has_hidden_sibling`].
+    pub(crate) fn hidden_child_changed(&mut self, directory: &str) {
+        self.push(directory, Kind::HiddenChild);
+    }
+
     fn push(&mut self, znode: &str, kind: Kind) {
         let parent = path::parent(znode).unwrap_or(znode);
         let above = path::parent(parent).unwrap_or(parent);
         if self.latest.len() >= LENGTH_MAX.get() {
             self.latest.pop_front();
         }
-        let paths = if kind == Kind::Acl { [znode; 3] } else { [znode, parent, above] };
+        let paths = match kind {
+            Kind::Acl | Kind::HiddenChild => [znode; 3],
+            Kind::Written | Kind::Deleted => [znode, parent, above],
+        };
         self.latest.push_back(Touched { paths: paths.map(hash), kind });
         self.clock += 1;
     }
@@ -93,6 +104,14 @@ impl Journal {
     /// Returns whether a znode, its children or grandchildren may have changed since.
     pub(crate) fn has_changed(&self, since: Moment, znode: &str) -> bool {
         self.changes(since, znode).is_none_or(|mut changes| changes.next().is_some())
+    }
+
+    /// Returns whether a znode's directory may have got an unreadable child since, which could be
+    /// that znode.
+    pub(crate) fn has_hidden_sibling(&self, since: Moment, znode: &str) -> bool {
+        let directory = path::parent(znode).map(hash);
+        let hides = |it: &Touched| it.kind == Kind::HiddenChild && Some(it.paths[0]) == directory;
+        self.since(since).is_none_or(|mut all| all.any(hides))
     }
 
     /// Returns whether a directory was certainly not deleted since.
@@ -123,13 +142,19 @@ impl Journal {
 
     /// Returns the changes of a znode, its children and grandchildren, if they are known.
     fn changes(&self, since: Moment, znode: &str) -> Option<impl Iterator<Item = &Touched>> {
-        let passed = usize::try_from(self.clock - since.0).ok().filter(|_| !self.is_stale)?;
-        let first = self.latest.len().checked_sub(passed)?;
         let wanted = hash(znode);
         let directory = path::parent(znode).map(hash);
-        Some(self.latest.range(first..).filter(move |Touched { paths, kind }| {
-            paths.contains(&wanted) || *kind == Kind::Deleted && Some(paths[0]) == directory
+        Some(self.since(since)?.filter(move |Touched { paths, kind }| match kind {
+            Kind::HiddenChild => false,
+            Kind::Deleted if Some(paths[0]) == directory => true,
+            _ => paths.contains(&wanted),
         }))
+    }
+
+    /// Returns all changes since a moment, if they are known.
+    fn since(&self, since: Moment) -> Option<impl Iterator<Item = &Touched>> {
+        let passed = usize::try_from(self.clock - since.0).ok().filter(|_| !self.is_stale)?;
+        Some(self.latest.range(self.latest.len().checked_sub(passed)?..))
     }
 
     /// Creates the journal for a take-over. All moments up to the predecessor's `last` count as

@@ -36,8 +36,8 @@ pub(crate) struct ReplyCache {
     pub(super) removed: ValueCache<u64>,
     /// Znodes that were recently deleted locally or not found. The kernel must not cache negative
     /// dentries instead, since it would keep using one after a remote creation until the dentry is
-    /// expired.
-    pub(super) absent: LruCache<Box<str>, Moment>,
+    /// expired. Each has the moment and the time at which it was absent.
+    pub(super) absent: LruCache<Box<str>, (Moment, Duration)>,
     /// Whether the kernel and this process may cache replies.
     pub(super) is_caching: bool,
     /// The time of the monotonic clock.
@@ -118,9 +118,40 @@ impl ReplyCache {
 
     /// Caches the absence of a znode after a local deletion that was requested at `asked`.
     pub(crate) fn keep_deleted(&mut self, asked: Moment, znode: &str) {
-        if let Some(as_of) = self.after_own(asked, znode) {
-            self.absent.put(znode.into(), as_of);
+        if let Some(as_of) = self.after_own(asked, znode)
+            && !self.journal.has_hidden_sibling(asked, znode)
+        {
+            self.absent.put(znode.into(), (as_of, self.now));
         }
+    }
+
+    /// Caches that a lookup requested at `asked` has found no znode.
+    pub(super) fn keep_absent(&mut self, asked: Moment, znode: &str) {
+        if self.is_still_absent(asked, znode) {
+            // An answer from this cache is no newer than its entry.
+            let known = self.absent.peek(znode).filter(|_| self.lacks(znode));
+            let seen = known.map_or(self.now, |(_, seen)| *seen);
+            self.absent.put(znode.into(), (self.journal.now(), seen));
+        }
+    }
+
+    /// Returns whether a znode's absence is cached. If the server does not report the creation of a
+    /// znode that the mount may not read, an absence expires like an ACL.
+    pub(super) fn lacks(&self, znode: &str) -> bool {
+        self.absent.peek(znode).is_some_and(|&(as_of, seen)| {
+            (self.has_all_events() || self.now < seen + ACL_VALIDITY)
+                && self.is_still_absent(as_of, znode)
+        })
+    }
+
+    fn is_still_absent(&self, since: Moment, znode: &str) -> bool {
+        self.may_keep(since, znode) && !self.journal.has_hidden_sibling(since, znode)
+    }
+
+    /// Returns whether the server reports changes of ACLs, and of znodes that the mount may not
+    /// read.
+    pub(crate) fn has_all_events(&self) -> bool {
+        self.metadata.has_all_events
     }
 
     /// Caches a value requested at a moment, unless it has changed since.

@@ -355,7 +355,9 @@ async fn answer_from_tree(
         }
         // All changes of a directory are already durable.
         Call::FsyncDirectory => {
-            fs.tree.sync(&fs.cache.inode(inode)?.path).await?;
+            let directory = fs.cache.inode(inode)?.path;
+            fs.tree.sync(&directory).await?;
+            fs.cache.lock().doubt_absences(&directory);
             files::unread::synced(fs);
             Ok(Answer::Done)
         }

@@ -13,6 +13,7 @@ mod renamed;
 mod round_trips;
 mod stale;
 mod unchanged;
+mod unreadable;
 mod warm;
 
 use std::path::Path;

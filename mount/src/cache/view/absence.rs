@@ -18,8 +18,8 @@ pub(crate) enum Proof {
     Reply,
     /// The cached listing of the directory is current, and lacks the znode.
     Listing,
-    /// The znode is not announced, and no change of it waits for replay. A znode that the mount may
-    /// not read causes no watch events, so a creation may still fail.
+    /// The znode is not announced, and no change of it waits for replay. Apache ZooKeeper does not
+    /// report a znode that the mount may not read, so a creation may still fail.
     Events,
 }
 
@@ -31,13 +31,11 @@ impl KernelView {
         }
         let replies = &mut self.replies;
         match proof {
-            Proof::Reply => {
-                let as_of = replies.absent.get(znode).copied();
-                as_of.is_some_and(|as_of| replies.may_keep(as_of, znode))
-            }
+            Proof::Reply => replies.absent.get(znode).is_some() && replies.lacks(znode),
             Proof::Listing => replies.metadata.lacks(znode, replies.now),
             Proof::Events => {
                 replies.is_caching
+                    && !self.attributes.has_hidden_sibling(znode)
                     && self.announced().missed_of(znode).is_none()
                     && self.announced().lacks(znode)
                     && !self.changes().is_pending(znode)
@@ -55,8 +53,15 @@ impl KernelView {
         };
         let Ok(FileName::Znode(name)) = naming::parse(name, directory.is_root()) else { return };
         let znode = path::join(&directory.path, &name);
-        if self.replies.may_keep(asked, &znode) {
-            self.replies.absent.put(znode.into(), self.replies.journal.now());
+        self.replies.keep_absent(asked, &znode);
+    }
+
+    /// Handles fsync(2) of a directory, after which no name may seem absent only because the server
+    /// has not reported its creation.
+    pub(crate) fn doubt_absences(&mut self, directory: &str) {
+        if !self.replies.has_all_events() {
+            self.replies.absent.clear();
+            self.replies.metadata.outdate(directory);
         }
     }
 

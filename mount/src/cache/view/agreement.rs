@@ -26,7 +26,7 @@ impl KernelView {
         let state = replies.metadata.kind(path).map(|znode| znode.stat);
         let is_current = replies.values.has(path, replies.now, Duration::MAX);
         let value = replies.values.peek(path).filter(|_| is_current);
-        let is_absent = replies.absent.peek(path).is_some_and(|it| replies.may_keep(*it, path));
+        let is_absent = replies.lacks(path);
         let length = value.map(|it| it.data.as_ref().map_or(0, |data| data.len() as i32));
         let [of_state, of_value] =
             [state, value.map(|it| it.stat)].map(|stat| stat.map(|it| (it.czxid, it.mzxid)));

@@ -33,6 +33,8 @@ pub(super) struct AttributeEvents {
     unannounced: HashSet<Box<str>>,
     /// The last transactions that have created or deleted a znode that the mount may not read.
     hidden: BTreeSet<Zxid>,
+    /// The announced directories that may have unreadable children which are not announced.
+    with_hidden: BTreeSet<Box<str>>,
     /// By directory and name, the znodes that programs know although the mount may not read them.
     unreadable: BTreeMap<Box<str>, BTreeMap<Box<str>, Unreadable>>,
     /// The directories to list again, because an announced but unreadable entry may have been
@@ -85,6 +87,12 @@ impl AttributeEvents {
     pub(super) fn release(&mut self, directory: &str) {
         self.unreadable.remove(directory);
         self.gaps.remove(directory);
+        self.with_hidden.remove(directory);
+    }
+
+    /// Returns whether a znode may exist although no watch event has named it.
+    pub(super) fn has_hidden_sibling(&self, znode: &str) -> bool {
+        path::parent(znode).is_some_and(|directory| self.with_hidden.contains(directory))
     }
 
     /// Applies a watch event to the metadata cache.
@@ -260,6 +268,10 @@ impl KernelView {
         if self.attributes.hidden.len() > HIDDEN_MAX.get() {
             self.attributes.hidden.pop_first();
         }
+        if self.announced().is_complete(directory).is_some() {
+            self.attributes.with_hidden.insert(directory.into());
+        }
+        self.replies.journal.hidden_child_changed(directory);
         self.replies.metadata.outdate(directory);
         self.caches().forget_attributes(directory);
     }
