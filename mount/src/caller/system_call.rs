@@ -1,6 +1,7 @@
 //! The system call in which a thread waits for the mount. `/proc` only shows it to those who may
 //! trace the thread. Its arguments are only numbers here: the memory that they point to is not read.
 
+use std::sync::Once;
 use std::time::Duration;
 
 use super::processes::RemovalCall;
@@ -23,11 +24,15 @@ impl SystemCall {
     fn of(thread: u32) -> Option<SystemCall> {
         // `/proc/TID/syscall` says "running" until the thread has blocked on its FUSE request.
         for _ in 0..1000 {
-            match read_proc(thread, "syscall")? {
-                text if text.starts_with("running") => {
+            match read_proc(thread, "syscall") {
+                Some(text) if text.starts_with("running") => {
                     std::thread::sleep(Duration::from_micros(100))
                 }
-                text => return SystemCall::parse(&text),
+                Some(text) => return SystemCall::parse(&text),
+                None => {
+                    warn_if_hidden(thread);
+                    break;
+                }
             }
         }
         None
@@ -95,6 +100,20 @@ impl SystemCall {
             #[cfg(not(target_arch = "x86_64"))]
             _ => return None,
         })
+    }
+}
+
+/// Warns, once, if `/proc` shows a thread but has refused its system call.
+fn warn_if_hidden(thread: u32) {
+    static WARNED: Once = Once::new();
+    if !WARNED.is_completed() && read_proc(thread, "comm").is_some() {
+        WARNED.call_once(|| {
+            tracing::warn!(
+                "cannot read /proc/PID/syscall of a calling process: removing a lost lock ends its \
+                 fence only with the commands rm, rmdir and unlink (run the mount as root with \
+                 CAP_SYS_PTRACE, or set kernel.yama.ptrace_scope=0; logged once)"
+            );
+        });
     }
 }
 

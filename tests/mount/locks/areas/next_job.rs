@@ -1,6 +1,6 @@
 //! A worker that has lost its lock in an area, and goes on to the next job.
 
-use znodefs_tests::{Mount, Znoded, wait_until};
+use znodefs_tests::{Directory, Mount, Server, Znoded, binary, wait_until};
 
 use super::{SOON, hold, hosts};
 
@@ -75,4 +75,31 @@ fn problems_names_a_fenced_process_while_it_is_fenced() {
     wait_until("the line is gone", SOON, || here.sh("cat @status/problems").ok().is_empty());
     let _freed = hold(&here, &format!("{lose}; rmdir run/job1 || true"));
     assert_eq!(here.sh("cat @status/problems").ok(), "");
+}
+
+/// Without `CAP_SYS_PTRACE`, even root cannot see the system calls of a process with more rights.
+#[test]
+fn a_mount_that_cannot_see_system_calls_warns_once() {
+    if !nix::unistd::geteuid().is_root() {
+        return;
+    }
+    let (server, local) = (Znoded::start(), Directory::new());
+    let [here, _] = hosts(&server);
+    let program = local.join("znode-mount");
+    let start =
+        format!("exec setpriv --bounding-set -sys_ptrace {}", binary("znode-mount").display());
+    here.sh(&format!("echo '#!/bin/sh\n{start} \"$@\"' > {0}; chmod +x {0}", program.display()))
+        .ok();
+    let mut mount = Mount::of_build(&program, &server.address(), &[]);
+    let warnings =
+        |mount: &mut Mount| mount.process().log_text().matches("/proc/PID/syscall").count();
+    let znode = format!("{} --servers {}", binary("znode").display(), server.address());
+    let python = format!(
+        "import os; os.mkdir('run/job'); os.system('{znode} rm -r /run/job; sync -d .'); os.rmdir('run/job')"
+    );
+    for _ in 0..2 {
+        mount.sh(&format!("python3 -c \"{python}\"")).fails("No such file");
+    }
+    mount.process().wait_for_log("/proc/PID/syscall");
+    assert_eq!(warnings(&mut mount), 1);
 }
