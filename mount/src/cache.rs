@@ -4,6 +4,7 @@
 
 mod directory_times;
 mod expiring;
+mod file_times;
 pub(crate) mod inode_table;
 pub(crate) mod journal;
 pub(crate) mod listing;
@@ -48,6 +49,8 @@ pub(crate) struct Cache {
     clock: Arc<dyn Timer>,
     kernel: OnceLock<Arc<dyn Kernel>>,
     pub paged: PagedFiles,
+    /// Lock order: the view first.
+    pub file_times: Mutex<file_times::FileTimes>,
     task_ready: Notify,
     sweep_due: Notify,
     file_removed: Notify,
@@ -151,6 +154,7 @@ impl Cache {
             clock,
             kernel: OnceLock::new(),
             paged: Default::default(),
+            file_times: Mutex::default(),
             task_ready: Notify::new(),
             sweep_due: Notify::new(),
             file_removed: Notify::new(),
@@ -277,9 +281,13 @@ impl Cache {
         self.inodes().find(parent, name).cloned()
     }
 
-    /// Returns a stat whose `mtime` includes the last change of a directory's entries.
+    /// Returns a stat with the `mtime` that programs see: it includes the last change of a
+    /// directory's entries, and none of the mount's [bookkeeping](file_times).
     pub(crate) fn dated(&self, path: &str, stat: Stat, is_directory: bool) -> Stat {
-        if is_directory { self.lock().date(path, stat, self.since_epoch()) } else { stat }
+        match is_directory {
+            true => self.lock().date(path, stat, self.since_epoch()),
+            false => Stat { mtime: self.file_times.lock().shown(stat).mtime, ..stat },
+        }
     }
 
     pub(crate) fn wall(&self) -> SystemTime {

@@ -280,7 +280,11 @@ impl Committer {
                 Ok(content) => {
                     let stat = content.stat;
                     self.keep_committed(file, &inode, asked, content, &pending);
-                    match self.conclude(file, &inode.path, &pending, stage, stat).await {
+                    let again = self.conclude(file, &inode.path, &pending, stage, stat).await;
+                    if stage == CommitKind::Completion {
+                        self.hide_completion(&inode, stat);
+                    }
+                    match again {
                         Some(again) => (pending, stage) = (again, CommitKind::Completion),
                         None => return Ok(()),
                     }
@@ -398,14 +402,13 @@ impl Committer {
     }
 
     /// Tells other mounts that a new file is complete although nothing was written, with an empty
-    /// `setData`. A failure only costs their inotify watchers an event.
-    pub(crate) async fn finish_empty(&self, file: &FileHandle) {
+    /// `setData`. A failure only costs their inotify watchers an event. Returns the inode as it was
+    /// before, and the new stat.
+    pub(crate) async fn finish_empty(&self, file: &FileHandle) -> Option<(Inode, Stat)> {
         let _turn = file.committing.lock().await;
         let is_due = file.state().is_unfinished();
         let inode = self.cache.live_inode(file.inode).ok();
-        let Some(inode) = inode.filter(|inode| is_due && inode.znode.is_unfinished()) else {
-            return;
-        };
+        let inode = inode.filter(|inode| is_due && inode.znode.is_unfinished())?;
         let finished = async {
             file.check_session(self.tree.session_id())?;
             let base = Value { data: Bytes::new(), version: 0 };
@@ -413,7 +416,7 @@ impl Committer {
             self.rebase(&inode, &mut commit).await?;
             self.send_with_times(file, &inode.target(), &commit, CommitKind::Completion).await
         };
-        let Ok(content) = Box::pin(finished).await else { return };
+        let content = Box::pin(finished).await.ok()?;
         self.incomplete.lock().kept(&inode.path, &inode.znode.stat, content.stat.mzxid);
         self.files.of(file.inode).iter().for_each(|it| it.state().moved(0, content.stat.version));
         self.cache.lock().record(Outcome::Shown(inode.number, &content));
@@ -421,6 +424,7 @@ impl Committer {
             self.cache.lock().announce_own_change(&inode.path, content.stat.mzxid, true);
         }
         self.remove_marks(file).await;
+        Some((inode, content.stat))
     }
 
     fn keep_committed(
@@ -475,12 +479,16 @@ impl Committer {
         };
         let result = self.send(file.inode, target, commit).await;
         let restored = self.tree.update_acl(target, &acl, Some(widened.aversion)).await;
-        if let Err(error) = restored.unless(ErrorCode::NoNode) {
-            tracing::error!(
+        match restored.unless(ErrorCode::NoNode).map(Option::flatten) {
+            // The new ACL version is part of the ctime, which must be final when the close returns.
+            Ok(stat) => {
+                stat.into_iter().for_each(|it| self.acl_stored(file.inode, acl.clone(), it))
+            }
+            Err(error) => tracing::error!(
                 path = %target.path, %error,
                 "cannot restrict the ACL: this mount's identity keeps write permission; repeat the \
                  chmod"
-            );
+            ),
         }
         result
     }

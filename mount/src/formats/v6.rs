@@ -15,6 +15,8 @@ pub(crate) struct Format6 {
     /// The lost locks whose holders have looked up their names.
     pub looked_up: Vec<LockId>,
     pub ephemerals: Ephemerals,
+    /// By czxid and mzxid, oldest first.
+    pub file_times: Vec<((Zxid, Zxid), ShownTimes)>,
 }
 
 /// Data that was dropped from a file.
@@ -35,4 +37,10 @@ pub(crate) struct Ephemerals {
 pub(crate) struct Ephemeral {
     pub requested: String,
     pub lock: Option<LockId>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ShownTimes {
+    pub mtime: i64,
+    pub hidden_acls: i32,
 }

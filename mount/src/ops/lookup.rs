@@ -318,6 +318,7 @@ pub(crate) fn entry(fs: &Filesystem, view: &mut KernelView, inode: &Inode) -> Lo
         stat = view.date(&inode.path, stat, fs.cache.since_epoch());
         stat.num_children.max(0) as usize
     } else {
+        stat = fs.cache.file_times.lock().shown(stat);
         let removed = (!inode.is_live()).then(|| view.removed_content(inode.number)).flatten();
         removed
             .map_or_else(|| fs.files.future_length(inode.number, inode.length()), |data| data.len())

@@ -129,6 +129,7 @@ impl Name {
         let Content { data, stat } = fs.cache.known_value(&inode, true)?;
         let path = self.path.clone();
         let acl = inode.znode.acl.to_vec();
+        let stat = fs.cache.dated(&path, stat, false);
         (stat.aversion == inode.znode.stat.aversion)
             .then(|| vec![MovedZnode { path, data, stat, acl }])
     }

@@ -85,6 +85,7 @@ impl Filesystem {
             incomplete: self.committer.incomplete.lock().save(),
             looked_up: self.locks.registry().looked_up.to_saved(),
             ephemerals,
+            file_times: self.cache.file_times.lock().save(),
         };
         (saved, Extensions { v2, v3, v4, v5, v6 })
     }
@@ -111,6 +112,7 @@ impl Filesystem {
         self.committer.closes.load(v5.closes, &self.files);
         self.committer.load_unfenced(v5.unfenced, &registry);
         self.committer.incomplete.lock().load(v6.incomplete);
+        self.cache.file_times.lock().load(v6.file_times);
         self.locks.load(registry, v6.ephemerals);
         self.listings.load(saved.directories);
         InheritedLocks { queues, deletions }

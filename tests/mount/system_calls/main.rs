@@ -3,6 +3,7 @@
 
 mod appearance;
 mod attributes;
+mod closed_times;
 mod data;
 mod directories;
 mod documented;

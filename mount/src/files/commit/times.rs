@@ -4,13 +4,15 @@
 
 use fuser::Errno;
 use futures_util::future::join;
+use znodefs::Stat;
 
 use super::{CommitKind, Committer};
-use crate::cache::Outcome;
+use crate::cache::{Inode, Outcome};
 use crate::failure::Result;
 use crate::files::FileHandle;
 use crate::files::open_file::Commit;
 use crate::formats::{convert, v1};
+use crate::kernel::Forget;
 use crate::metadata::{Metadata, Times};
 use crate::tree::{Content, Target, Znode, next_version};
 
@@ -32,6 +34,18 @@ impl PendingTimes {
 }
 
 impl Committer {
+    /// Keeps a file's times as they were `before` the mount has set its unchanged data again, with
+    /// the result `set`, and has removed its marks.
+    pub(crate) fn hide_completion(&self, before: &Inode, set: Stat) {
+        if set.version != next_version(before.znode.stat.version) {
+            return;
+        }
+        let now = self.cache.inodes().get(before.number).map(|inode| inode.znode.stat);
+        let now = now.filter(|now| now.mzxid == set.mzxid).unwrap_or(set);
+        self.cache.file_times.lock().hide(&before.znode.stat, &now);
+        self.cache.forget(Forget::Attributes(before.number));
+    }
+
     /// Sends a commit. Times that the writer has set are stored first, so that other mounts find
     /// them when the watch event for the data arrives.
     pub(super) async fn send_with_times(

@@ -112,7 +112,9 @@ pub(crate) async fn finish_release(fs: &Filesystem, closing: Closing) {
     {
         fs.committer.report_loss(&file, error);
     }
-    fs.committer.finish_empty(&file).await;
+    if let Some((before, set)) = fs.committer.finish_empty(&file).await {
+        fs.committer.hide_completion(&before, set);
+    }
     closed(fs, &file);
     drop(barrier);
     let process = file.lock_mark().as_ref().map_or(0, |mark| mark.process);

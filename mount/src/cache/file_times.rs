@@ -1,0 +1,59 @@
+//! Keeps the mount's own bookkeeping out of the times of files. To tell other mounts of a close,
+//! the mount may set unchanged data again and remove marks from the ACL, after close(2) has
+//! returned. The servers date that like any change, and Lucene takes a new time for another writer.
+//! No I/O.
+
+use std::num::NonZeroUsize;
+
+use lru::LruCache;
+use znodefs::{Stat, Zxid};
+
+use crate::formats::{Convert, convert, v6};
+
+const FILES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
+
+/// By the czxid and mzxid of a znode, so that the next change of its data ends an entry's use.
+pub(crate) struct FileTimes(LruCache<(Zxid, Zxid), ShownTimes>);
+
+#[derive(Clone, Copy)]
+struct ShownTimes {
+    mtime: i64,
+    /// How many changes of the ACL do not count for the ctime.
+    hidden_acls: i32,
+}
+
+impl Default for FileTimes {
+    fn default() -> FileTimes {
+        FileTimes(LruCache::sparse(FILES_MAX))
+    }
+}
+
+impl FileTimes {
+    /// Records that only bookkeeping has changed a znode's stat from `before` to `after`.
+    pub(crate) fn hide(&mut self, before: &Stat, after: &Stat) {
+        let Stat { mtime, aversion, .. } = self.shown(*before);
+        let hidden_acls = after.aversion.wrapping_sub(aversion);
+        self.0.put((after.czxid, after.mzxid), ShownTimes { mtime, hidden_acls });
+    }
+
+    /// Returns a stat with the `mtime` and `aversion` from which a file's times are computed.
+    pub(crate) fn shown(&mut self, stat: Stat) -> Stat {
+        self.0.get(&(stat.czxid, stat.mzxid)).map_or(stat, |shown| Stat {
+            mtime: shown.mtime,
+            aversion: stat.aversion.wrapping_sub(shown.hidden_acls).max(0),
+            ..stat
+        })
+    }
+
+    pub(crate) fn save(&self) -> Vec<((Zxid, Zxid), v6::ShownTimes)> {
+        self.0.iter().rev().map(|(key, shown)| (*key, shown.to_saved())).collect()
+    }
+
+    pub(crate) fn load(&mut self, saved: Vec<((Zxid, Zxid), v6::ShownTimes)>) {
+        for (key, shown) in saved {
+            self.0.put(key, ShownTimes::from_saved(shown));
+        }
+    }
+}
+
+convert!(struct ShownTimes = v6::ShownTimes { mtime, hidden_acls });
