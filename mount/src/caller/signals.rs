@@ -18,10 +18,6 @@ const INTERVAL_MAX: Duration = Duration::from_millis(200);
 /// anyway. Commits take that long only in an outage.
 const EXIT_POLLS_MAX: u32 = 50;
 
-/// For how many polls a process-directed signal may stay pending for another thread before the
-/// waiting thread is interrupted instead.
-const OTHER_THREAD_POLLS_MAX: u32 = 100;
-
 /// Waits until this thread has a pending signal or has ended. Never returns for thread 0, which is
 /// in another PID namespace.
 pub(crate) async fn interrupted(thread: u32) {
@@ -32,28 +28,25 @@ pub(crate) async fn interrupted(thread: u32) {
 /// The polling backoff of [`interrupted`].
 #[derive(Default)]
 struct InterruptChecks {
-    /// The current polling interval, which doubles while no signal is pending.
+    /// The current polling interval, which doubles while the thread has no signal.
     quiet_pause: Duration,
-    /// The consecutive checks that have found a signal for the whole process.
-    polls: u32,
+    /// Whether the last check has found a signal for the process that this thread has received.
+    was_received: bool,
 }
 
 impl InterruptChecks {
     /// Returns the time until the next check, or `None` if the thread is interrupted.
     fn next_pause(&mut self, signals: &Signals) -> Option<Duration> {
+        let is_received = signals.received != 0;
+        let was_received = std::mem::replace(&mut self.was_received, is_received);
         match signals.pending() {
-            PendingSignal::No => {
-                self.polls = 0;
+            PendingSignal::ForThread => None,
+            // Look twice: another thread of the process may be about to handle the signal.
+            PendingSignal::ForAll if is_received => (!was_received).then_some(INTERVAL),
+            PendingSignal::No | PendingSignal::ForAll => {
                 self.quiet_pause = (2 * self.quiet_pause).clamp(INTERVAL, INTERVAL_MAX);
                 Some(self.quiet_pause)
             }
-            // Another thread of the process may be about to handle the signal.
-            PendingSignal::ForAll => {
-                self.polls += 1;
-                let polls_max = if signals.is_receiver { 1 } else { OTHER_THREAD_POLLS_MAX };
-                (self.polls <= polls_max).then_some(INTERVAL)
-            }
-            PendingSignal::ForThread => None,
         }
     }
 }
@@ -118,19 +111,28 @@ fn read_state(Caller { thread, .. }: Caller) -> Option<Signals> {
         ignored: number_of(status, "SigIgn:", 16)?,
         caught: number_of(status, "SigCgt:", 16)?,
         stat,
-        is_receiver: false,
+        received: 0,
     };
     if signals.pending() == PendingSignal::ForAll {
-        signals.is_receiver = receiver(thread, signals.for_process) == Some(thread);
+        signals.received = received_by(thread, signals.for_process & !signals.blocked);
     }
     Some(signals)
 }
 
-/// Returns the thread to which Linux gives a signal for the process: the oldest one that does not
-/// block it. Interrupting any other would leak the kernel's errno 512 to the program.
-fn receiver(thread: u32, pending: u64) -> Option<u32> {
-    let accepts = |status: Status| pending & !status.sigblk != 0;
-    threads_of(thread).into_iter().find(|other| status_of(*other).is_some_and(accepts))
+/// Returns those of a process's pending signals that Linux has certainly given to this thread.
+/// Interrupting a thread without a signal would leak the kernel's errno 512 to the program, and
+/// `/proc` does not show which thread has one.
+fn received_by(thread: u32, pending: u64) -> u64 {
+    // The thread that has a signal does not sleep interruptibly.
+    let may_have = |other: &Status| !other.state.starts_with(['S', 'Z']);
+    let others = threads_of(thread).into_iter().filter(|other| *other != thread);
+    let others = others.filter_map(status_of).filter(may_have);
+    let contested = others.fold(0, |set, other| set | !other.sigblk);
+    // Read the thread again, since another may have handled the signals meanwhile.
+    let Some(own) = status_of(thread) else { return 0 };
+    // Linux prefers the main thread, but gives SIGCHLD to the thread that has started the child.
+    let preferred = if own.tgid == own.pid { !bit(libc::SIGCHLD) } else { 0 };
+    pending & own.shdpnd & (preferred | !contested)
 }
 
 /// Returns whether a signal terminated a thread that is now closing its files.
@@ -165,8 +167,9 @@ struct Signals {
     /// `/proc/TID/stat`, read only after an exiting thread has released its memory, which it does
     /// before it closes its files.
     stat: Option<Stat>,
-    /// Whether the signals that are pending for the process are meant for this thread.
-    is_receiver: bool,
+    /// The signals in `for_process` that this thread has certainly got, if there are several
+    /// threads.
+    received: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,7 +195,7 @@ impl Signals {
         let set = |signals: &[i32]| signals.iter().fold(0, |set, signal| set | bit(*signal));
         let harmless = [SIGCHLD, SIGCONT, SIGURG, SIGWINCH, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU];
         let stopping = set(&[SIGINT, SIGTERM, SIGQUIT, SIGALRM]) | !(self.caught | set(&harmless));
-        let shared = if self.threads == 1 || self.is_receiver { self.for_process } else { 0 };
+        let shared = if self.threads == 1 { self.for_process } else { self.received };
         (self.for_thread | shared) & stopping & !self.blocked & !self.ignored != 0
     }
 
@@ -252,11 +255,17 @@ mod tests {
         let mut checks = InterruptChecks::default();
         let mut check = |process| {
             let mut signals = signals(0, process, 0, 0, 2);
-            signals.is_receiver = true;
+            signals.received = process;
             checks.next_pause(&signals).map(|pause| pause.as_millis())
         };
         assert_eq!([0; 6].map(&mut check), [20, 40, 80, 160, 200, 200].map(Some));
         assert_eq!([2, 0, 2, 2].map(check), [Some(20), Some(200), Some(20), None]);
+    }
+
+    #[test]
+    fn a_signal_that_another_thread_may_have_never_interrupts() {
+        let (mut checks, signals) = (InterruptChecks::default(), signals(0, 2, 0, 0, 2));
+        assert!((0..1000).all(|_| checks.next_pause(&signals).is_some()));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Waiting for a lock: order, signals and timeouts.
 
 use nix::sys::signal::Signal;
-use znodefs_tests::{Background, World, on_every_backend, wait_until};
+use znodefs_tests::{Background, World, Znoded, on_every_backend, wait_until};
 
 const LIMIT: std::time::Duration = std::time::Duration::from_secs(20);
 const LOCK: &str = "/znodefs/locks/%2Ff";
@@ -81,6 +81,56 @@ print(\"locked\")'";
     drop(holder);
     waiter.wait_for("locked");
     assert_eq!(waiter.code(), 0);
+}
+
+/// Linux gives SIGCHLD to the thread that has started the child.
+#[test]
+fn a_child_of_one_waiting_thread_interrupts_no_other() {
+    let server = Znoded::start();
+    let world = &World::of(&server, &[]);
+    let script = r#"exec /usr/bin/python3 -uc '
+import fcntl, os, signal, subprocess, sys, threading
+signal.signal(signal.SIGCHLD, lambda *_: None)
+signal.siginterrupt(signal.SIGCHLD, False)
+def wait(command):
+    child = command and subprocess.Popen(command, shell=True)
+    try:
+        with open("f") as file: fcntl.flock(file, fcntl.LOCK_EX); print("locked")
+    except OSError as error: print("errno", error.errno); os._exit(1)
+older = threading.Thread(target=wait, args=[None])
+if sys.argv[1] == "thread": older.start()
+threading.Thread(target=wait, args=["until [ -e go ]; do sleep 0.02; done; echo exits"]).start()
+if sys.argv[1] == "main": older.run()
+'"#;
+    for older in ["main", "thread"] {
+        let holder = holder_of(world);
+        let mut waiter = Background::start(&world.mount, &format!("{script} {older}"));
+        wait_for_contenders(world, 3);
+        world.sh("touch go").ok();
+        waiter.wait_for("exits");
+        // Nothing shows that the mount has decided not to interrupt.
+        std::thread::sleep(std::time::Duration::from_secs(if older == "main" { 1 } else { 3 }));
+        drop(holder);
+        assert_eq!(waiter.code(), 0, "{}", waiter.process().log_text());
+        world.sh("rm go").ok();
+    }
+}
+
+#[test]
+fn ctrl_c_ends_the_wait_of_a_main_thread_beside_another() {
+    let server = Znoded::start();
+    let world = World::of(&server, &[]);
+    let _holder = holder_of(&world);
+    let script = r#"exec /usr/bin/python3 -uc '
+import fcntl, os, signal, threading
+signal.signal(signal.SIGINT, lambda *_: os._exit(7))
+def wait(): fcntl.flock(open("f"), fcntl.LOCK_EX)
+threading.Thread(target=wait).start()
+wait()'"#;
+    let mut waiter = Background::start(&world.mount, script);
+    wait_for_contenders(&world, 3);
+    waiter.process().signal(Signal::SIGINT);
+    assert_eq!(waiter.code(), 7);
 }
 
 fn many_waiters_do_not_block_the_mount(world: &World) {
