@@ -7,6 +7,7 @@ use std::time::Duration;
 use znodefs::client::Operations;
 use znodefs::{Stat, path};
 
+use super::inode_table::Replacement;
 use super::{Cache, ListingGuard};
 use crate::cache::view::absence::Proof;
 use crate::failure::Result;
@@ -110,6 +111,24 @@ impl Reader {
             && let Some(replacement) =
                 possible_replacement().filter(|it| it.zxid == directory.stat.pzxid)
         {
+            let mut view = self.cache.lock();
+            view.replacements().replace(znode, replacement);
+            view.limit_retired(znode);
+        }
+    }
+
+    /// Like [`Reader::notice_replacement`], and also for a new znode in place of a file after an
+    /// outage. That counts as a rename too, unless the directory is new as well.
+    pub(crate) async fn notice_new_file(&self, znode: &str, found: &Znode) {
+        self.notice_replacement(znode, &found.stat).await;
+        let replaced = || self.cache.lock().replaced_in_outage(znode, found);
+        if replaced().is_some()
+            && let Some(directory) = path::parent(znode)
+            && let Ok(Some(directory)) = Box::pin(self.fetch(directory, None)).await
+            && replaced().is_some_and(|old| directory.stat.czxid <= old)
+        {
+            let zxid = found.stat.czxid;
+            let replacement = Replacement { zxid, keeps_znode: false, is_proven: false };
             let mut view = self.cache.lock();
             view.replacements().replace(znode, replacement);
             view.limit_retired(znode);

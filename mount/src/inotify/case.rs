@@ -95,6 +95,11 @@ impl Case<'_> {
                 Difference::Value if !(shape.is_leaf() && self.is_new_value(now)) => {
                     Difference::Nothing
                 }
+                Difference::Replaced
+                    if !self.remote.was_there && is_other_file(child, inode, now) =>
+                {
+                    Difference::OtherFile
+                }
                 difference => difference,
             };
             let state = State::Compared { held, difference };
@@ -218,4 +223,14 @@ fn difference(child: Option<Child>, inode: Option<&Inode>, now: &Znode, up_to: Z
         _ if child.unwrap_or_default().was_set(&now.stat, up_to) => Difference::Value,
         _ => Difference::Nothing,
     }
+}
+
+/// Returns whether a znode that has replaced an announced one is a persistent file or link, and the
+/// old one is not known to have been anything else.
+fn is_other_file(child: Option<Child>, inode: Option<&Inode>, now: &Znode) -> bool {
+    let shape = now.shape(None);
+    shape.is_leaf()
+        && now.is_persistent()
+        && child.is_some_and(|child| child.kind != AnnouncedKind::Directory)
+        && inode.is_none_or(|inode| inode.shape == shape && inode.znode.is_persistent())
 }

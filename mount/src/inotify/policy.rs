@@ -20,6 +20,7 @@
 //! | Present | `change: FirstChild` | Create |
 //! | Present | `change: Value` | Modify |
 //! | Compared | `difference: New` | Create |
+//! | Compared | `difference: OtherFile` | Create |
 //! | Compared | `difference: Value` | Modify |
 //! | Compared | `difference: Nothing` | |
 //! | Compared | `held: Directory` | RemoveEarlier, Create |
@@ -153,6 +154,9 @@ pub(super) enum Difference {
     New,
     Type,
     Replaced,
+    /// A persistent file has replaced another. Watchers take a deletion for the end of the file,
+    /// and a rename onto it would have raised none.
+    OtherFile,
 }
 
 /// What to replay, after any removal, for a znode that later changes have deleted.
@@ -217,7 +221,7 @@ pub(super) fn decide(state: State) -> &'static [Step] {
             (Holds::Directory, Difference::Type | Difference::Replaced) => &[RemoveEarlier, Create],
             (Holds::File, Difference::Replaced) | (_, Difference::Type) => &[Hide, Create],
             (_, Difference::Replaced) => &[Remove, Create],
-            (_, Difference::New) => &[Create],
+            (_, Difference::New | Difference::OtherFile) => &[Create],
             (_, Difference::Value) => &[Modify],
             (_, Difference::Nothing) => &[],
         },
@@ -250,7 +254,7 @@ mod tests {
     use super::*;
 
     fn every_state() -> Vec<State> {
-        use Difference::{New, Replaced, Type};
+        use Difference::{New, OtherFile, Replaced, Type};
         use NameEvent::{Created, Deleted, Recreated, Suffixed};
         let mut states = Vec::new();
         for known in [Known::No, Known::Maybe, Known::Yes, Known::LaterZnode] {
@@ -264,7 +268,8 @@ mod tests {
                 let changes = [Change::Nothing, Change::Value, Change::FirstChild];
                 states.extend(changes.map(|change| State::Present { held, event, change }));
             }
-            let differences = [Difference::Nothing, Difference::Value, New, Type, Replaced];
+            let differences =
+                [Difference::Nothing, Difference::Value, New, Type, Replaced, OtherFile];
             states.extend(differences.map(|difference| State::Compared { held, difference }));
         }
         for then in [Then::Nothing, Then::Created, Then::Written] {

@@ -285,7 +285,7 @@ impl Replayer {
         let before = self.tree.service().last_zxid();
         let now = self.state_to_replay(path, was_deleted).await?;
         if let Some(now) = &now {
-            self.reader.notice_replacement(path, &now.stat).await;
+            self.reader.notice_new_file(path, now).await;
         }
         let as_of = now.as_ref().map_or(before, |now| now.stat.mzxid.max(before));
         Ok(Reading { now, as_of })

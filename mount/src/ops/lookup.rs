@@ -223,7 +223,7 @@ async fn add_entry(
     (path, shape, znode): (&str, Option<Shape>, Znode),
 ) -> Result<LookupReply> {
     let shape_of = |view: &KernelView| view.inodes().shape_of(dentry.parent, dentry.name, &znode);
-    fs.reader.notice_replacement(path, &znode.stat).await;
+    fs.reader.notice_new_file(path, &znode).await;
     // Follow a directory with data and no children explicitly: the filtered watch takes it for a
     // file, and would report only its first child.
     if znode.stat.data_length > 0
@@ -292,7 +292,7 @@ pub(super) async fn update_inode(
     found: Option<Znode>,
 ) -> Option<Inode> {
     if let Some(found) = &found {
-        fs.reader.notice_replacement(&inode.path, &found.stat).await;
+        fs.reader.notice_new_file(&inode.path, found).await;
     }
     if found.as_ref().is_none_or(|found| found.stat.czxid != inode.czxid()) {
         fs.barriers.settle(inode.number).await;

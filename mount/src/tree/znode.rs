@@ -41,6 +41,11 @@ pub(crate) struct Znode {
 }
 
 impl Znode {
+    /// Returns whether the znode is not ephemeral. A stat does not show a TTL.
+    pub(crate) fn is_persistent(&self) -> bool {
+        self.stat.ephemeral_owner.0 == 0
+    }
+
     /// Returns whether the stat does not determine the file type, because the data may be empty or
     /// null.
     pub(crate) fn is_ambiguous(&self) -> bool {

@@ -56,12 +56,11 @@ const MEANWHILE: &str = "rmdir d/going; rmdir d/turning; echo now a file > d/tur
                          echo brief > d/brief; rm d/brief; echo 2 > d/of-data/@data";
 
 /// The events that MEANWHILE must cause, exactly once each.
-const EXPECTED: [&str; 11] = [
+const EXPECTED: [&str; 10] = [
     "DELETE,ISDIR going",
     "DELETE,ISDIR turning",
     "CREATE turning",
     "MODIFY file",
-    "DELETE replaced",
     "CREATE replaced",
     "DELETE gone",
     "CREATE,ISDIR new",
@@ -187,6 +186,66 @@ fn changes_of_open_files_during_an_outage_are_reported() {
     assert_eq!(watching[2].events(), Vec::<String>::new());
 }
 
+fn a_file_that_is_replaced_in_an_outage_is_not_reported_as_deleted(mounts: &CutOff) {
+    let names = ["mode", "owner", "read-only", "found", "unwatched"];
+    let prepare = "mkdir d; cd d; echo 1 | tee mode owner read-only found unwatched member@eph
+        chmod 444 read-only; ln -s 1 link";
+    mounts.there.sh(prepare).ok();
+    let directory = Inotifywait::without_subdirectories(&mounts.here.join("d"));
+    let files: Vec<_> =
+        names[..4].iter().map(|it| Inotifywait::of(&mounts.here.join("d").join(it))).collect();
+    mounts.here.sh("ls -l d; cat d/{mode,member}").ok();
+    for round in 2..=3 {
+        mounts.cut();
+        let reader = Background::start(&mounts.here, "cat d/found; echo done");
+        let replace = format!(
+            "cd d; set -e; new() {{ echo {round} > t; $2 t; mv -f t $1; }}
+            for f in mode found unwatched; do new $f 'chmod 6{round}4'; done
+            new owner 'chown {round}'; new read-only 'chmod 444'
+            rm link member; ln -s {round} link; echo {round} > member@eph"
+        );
+        mounts.there.sh(&replace).ok();
+        mounts.mend();
+        reader.wait_for("done");
+        for name in names {
+            let closes = || count(&directory.events(), &format!("CLOSE_WRITE {name}"));
+            wait_until(&format!("{name} is reported"), LIMIT, || closes() >= round - 1);
+        }
+        for (file, name) in files.iter().zip(names) {
+            let writes = || count(&file.events(), "CLOSE_WRITE .");
+            wait_until(&format!("the watch of {name} wakes"), LIMIT, || writes() >= round - 1);
+        }
+        wait_until("the link is reported", LIMIT, || {
+            count(&directory.events(), "CREATE link") == round - 1
+        });
+        wait_until("the member is reported", LIMIT, || {
+            count(&directory.events(), "CREATE member") == round - 1
+        });
+        let values = mounts
+            .here
+            .sh("cd d; { cat mode owner read-only found unwatched; readlink link; } | uniq");
+        assert_eq!(values.ok(), format!("{round}\n"));
+    }
+    let mut deletions: Vec<_> =
+        files.iter().chain([&directory]).flat_map(Inotifywait::events).collect();
+    deletions.retain(|event| event.contains("DELETE"));
+    assert_eq!(deletions, ["DELETE member"; 2]);
+}
+
+#[test]
+fn files_that_are_replaced_in_an_outage_keep_their_watchers() {
+    a_file_that_is_replaced_in_an_outage_is_not_reported_as_deleted(&CutOff::new(
+        Znoded::start(),
+        "20s",
+    ));
+}
+
+#[test]
+fn files_that_are_replaced_in_an_outage_keep_their_watchers_zookeeper() {
+    let mounts = CutOff::new(DebianZooKeeper::start(), "20s");
+    a_file_that_is_replaced_in_an_outage_is_not_reported_as_deleted(&mounts);
+}
+
 #[test]
 fn a_replaced_directory_is_reported_although_a_program_has_found_it_first() {
     let mounts = CutOff::new(Znoded::start(), "20s");
@@ -270,7 +329,6 @@ fn an_offline_restore_is_reported_as_its_differences() {
         "CREATE back",
         "CREATE,ISDIR directory",
         "MODIFY changed",
-        "DELETE replaced",
         "CREATE replaced",
         "DELETE later",
     ];

@@ -40,6 +40,19 @@ impl KernelView {
         }
     }
 
+    /// If `found` is a persistent file that has replaced another while watch events were lost,
+    /// returns the czxid of an old one whose inode may still be watched.
+    pub(crate) fn replaced_in_outage(&self, znode: &str, found: &Znode) -> Option<Zxid> {
+        self.announced().missed_of(znode)?;
+        let czxid = found.stat.czxid;
+        let is_replaced = |it: &&Inode| {
+            let is_same_kind = it.shape == found.shape(None) && it.znode.is_persistent();
+            is_same_kind && it.czxid() < czxid && !it.is_replaced_since(czxid)
+        };
+        let old = self.inodes.linked_at(znode).filter(is_replaced).map(Inode::czxid).max();
+        old.filter(|_| found.is_persistent() && found.shape(None).is_leaf())
+    }
+
     /// Restores the retired inodes in a take-over. Call this before the open files are counted.
     pub(crate) fn load_replacements(&mut self, saved: Vec<SavedReplacement>) {
         // Version 0.4 saves no replacements, so derive them from its queued renames: the watchers

@@ -265,7 +265,6 @@ async fn a_missed_creation_is_reported_with_a_later_change() {
         }
         let expected = [
             ("new", ReplayAction::CreateFile { is_empty: false }),
-            ("other", ReplayAction::Unlink),
             ("other", ReplayAction::CreateFile { is_empty: false }),
         ];
         let expected = expected.map(|(name, action)| (name.to_string(), action));
