@@ -6,6 +6,7 @@ pub(super) mod in_place;
 mod incomplete;
 mod numbers;
 mod permissions;
+mod suffixed;
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -31,6 +32,7 @@ use crate::files::commit::CommitContext;
 use crate::files::policy::Trigger;
 use crate::metadata::permission::is_masked;
 use crate::metadata::{nanoseconds, natural_time};
+use crate::naming::suffix::Suffix;
 use crate::naming::{self, FileName};
 use crate::tree::barriers::Barrier;
 use crate::tree::catch_up::has_caught_up;
@@ -62,6 +64,8 @@ struct Name {
     /// Whether the servers have refused an ACL with metadata, so that the retry stores no inode
     /// numbers.
     is_plain: bool,
+    /// The suffix of a target's name, which `path` lacks.
+    suffix: Option<Suffix>,
 }
 
 impl Name {
@@ -74,6 +78,29 @@ impl Name {
             directory: directory.target(),
             entered: None,
             is_plain: false,
+            suffix: None,
+        }
+    }
+
+    /// Fails with `EXDEV` for a special name, so that mv(1) copies. That creates the requested kind
+    /// of znode.
+    fn parsed(
+        directory: &Inode,
+        name: &OsStr,
+        parsed: &FileName,
+        kind: RenameKind,
+    ) -> Result<Name> {
+        match parsed {
+            FileName::Znode(znode_name) => Ok(Name::new(directory, name, znode_name)),
+            FileName::Status => Err(Errno::EPERM.into()),
+            _ if kind == RenameKind::Exchange => Err(Errno::EXDEV.into()),
+            FileName::Data => {
+                Ok(Name { path: directory.path.to_string(), ..Name::new(directory, name, "") })
+            }
+            FileName::Creation(znode_name, suffix) if suffixed::is_supported(*suffix) => {
+                Ok(Name { suffix: Some(*suffix), ..Name::new(directory, name, znode_name) })
+            }
+            _ => Err(Errno::EXDEV.into()),
         }
     }
 
@@ -174,30 +201,26 @@ async fn rename_names(
     let new = directory_to_change(fs, caller, new_parent).await?;
     let source = naming::parse(name, old.is_root()).map_err(Errno::from)?;
     let target = parse_new(&new, new_name)?;
-    let place = |directory: &Inode, name, parsed: &FileName| match parsed {
-        FileName::Znode(znode_name) => Ok(Name::new(directory, name, znode_name)),
-        FileName::Data if kind != RenameKind::Exchange => {
-            Ok(Name { path: directory.path.to_string(), ..Name::new(directory, name, "") })
-        }
-        FileName::Status => Err(Errno::EPERM),
-        // For other special names, such as those with a suffix, `EXDEV` makes mv(1) copy, which
-        // creates the requested kind of znode.
-        _ => Err(Errno::EXDEV),
-    };
-    let mut from = place(&old, name, &source)?;
+    let mut from = Name::parsed(&old, name, &source, kind)?;
+    require(from.suffix.is_none(), Errno::EXDEV)?;
     require(!matches!(target, FileName::AsDirectory(_)), Errno::EINVAL)?;
-    let mut to = place(&new, new_name, &target)?;
+    let mut to = Name::parsed(&new, new_name, &target, kind)?;
     if from.dentry() == to.dentry() {
         return Ok(());
     }
     // Let mv(1) copy into a lock directory: its files must be ephemeral, and only its holder may
     // create them.
-    let is_inside = parent == new_parent && target != FileName::Data;
+    let is_inside = parent == new_parent && matches!(target, FileName::Znode(_));
     require(is_inside || !fs.tree.is_lock_directory(&new.path, &new.znode).await?, Errno::EXDEV)?;
     let moves_data = source == FileName::Data || target == FileName::Data;
-    require(moves_data || !path::is_within(&to.path, &from.path), Errno::EINVAL)?;
+    let creates = to.suffix.is_some();
+    require(!(creates && moves_data), Errno::EXDEV)?;
+    require(!(creates && path::name(&to.path) == naming::HOLDER), Errno::EPERM)?;
+    require(moves_data || creates || !path::is_within(&to.path, &from.path), Errno::EINVAL)?;
     Removal::check(fs, caller, &old, name, source).await?.commit_writes(fs, false).await?;
-    Removal::check(fs, caller, &new, new_name, target).await.unless(ErrorCode::NoNode)?;
+    if !creates {
+        Removal::check(fs, caller, &new, new_name, target).await.unless(ErrorCode::NoNode)?;
+    }
     if parent != new_parent {
         to.entered = Some([old.znode.acl.clone(), current_acl(fs, &new).await?]);
         from.entered = to.entered.clone().map(|[old, new]| [new, old]);
@@ -213,13 +236,28 @@ async fn rename_names(
         .await?;
     let source = fs.cache.find(parent, &from.shown);
     let meant: Vec<_> = [old, new].into_iter().chain(source).collect();
+    rename_with_retries(fs, caller, [from, to], kind, &meant).await
+}
+
+/// Renames, and tries again after concurrent changes unless one has moved an inode in `meant`.
+async fn rename_with_retries(
+    fs: &Filesystem,
+    caller: Caller,
+    [from, mut to]: [Name; 2],
+    kind: RenameKind,
+    meant: &[Inode],
+) -> Result<()> {
+    let moves_data = from.shown == naming::DATA || to.shown == naming::DATA;
     for attempt in 0..ATTEMPTS_MAX {
         let is_current = has_caught_up() || attempt > 0;
         let begun = fs.tree.service().last_zxid();
-        let result = match kind {
-            RenameKind::Exchange => exchange::try_exchange(fs, &from, &to).await,
-            kind if moves_data => data::try_move(fs, &from, &to, kind).await,
-            kind => try_rename(fs, caller, &from, &to, kind, attempt == 0).await,
+        let result = match (kind, to.suffix) {
+            (RenameKind::Exchange, _) => exchange::try_exchange(fs, &from, &to).await,
+            (_, Some(suffix)) => {
+                Box::pin(suffixed::try_move(fs, caller, [&from, &to], suffix, kind)).await
+            }
+            _ if moves_data => data::try_move(fs, &from, &to, kind).await,
+            _ => try_rename(fs, caller, &from, &to, kind, attempt == 0).await,
         };
         let done = match result {
             Err(failure) if !is_current && is_of_state(&failure) => false,
@@ -233,13 +271,14 @@ async fn rename_names(
             // The kernel now moves its dentries. A late replay must not mistake them for earlier
             // files at the new path.
             let exchanged = Some(&from).filter(|_| kind == RenameKind::Exchange);
-            for place in exchanged.into_iter().chain([&to]).filter(|it| it.shown != naming::DATA) {
+            let is_own_name = |it: &&Name| it.shown != naming::DATA && it.suffix.is_none();
+            for place in exchanged.into_iter().chain([&to]).filter(is_own_name) {
                 fs.cache.lock().record(Outcome::NameTaken(&place.path, begun));
             }
             return Ok(());
         }
         fs.tree.catch_up().await?;
-        refresh_all(fs, &meant).await?;
+        refresh_all(fs, meant).await?;
     }
     Err(Errno::EBUSY.into())
 }

@@ -1,6 +1,7 @@
 //! Changes znodes. This is the only place that resolves a lost reply: with a marker
 //! ([`super::once`]), or, where the servers allow none, by what the tree shows.
 
+mod create_from;
 pub(super) mod oversize;
 
 use std::collections::HashMap;
@@ -33,6 +34,14 @@ pub(super) fn is_unknown_outcome(failure: &Failure) -> bool {
     matches!(failure, Failure::Explained { errno: Errno::ETIMEDOUT, .. })
 }
 
+fn explain_ttl(new: &CreateRequest<'_>, failure: Failure) -> Failure {
+    if failure.code() != Some(Unimplemented) || new.ttl_ms == 0 {
+        return failure;
+    }
+    let reason = "TTL znodes require extendedTypesEnabled=true on the servers";
+    Failure::explained(Errno::EOPNOTSUPP, new.path, reason)
+}
+
 impl Tree {
     /// Creates a znode in a directory, and returns its path and stat; `None` if it exists. With
     /// `exclusive`, fails if a lost reply leaves it unknown which client has created the znode.
@@ -59,13 +68,7 @@ impl Tree {
                 Err(failure) => Err(failure).unless(NodeExists),
             };
         };
-        created.map_err(|failure| match failure.code() {
-            Some(Unimplemented) if new.ttl_ms > 0 => {
-                let reason = "TTL znodes require extendedTypesEnabled=true on the servers";
-                Failure::explained(Errno::EOPNOTSUPP, new.path, reason)
-            }
-            _ => failure,
-        })
+        created.map_err(|failure| explain_ttl(new, failure))
     }
 
     /// Returns the path and stat of a new znode, which the reply to a multi may lack.

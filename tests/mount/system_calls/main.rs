@@ -15,3 +15,4 @@ mod reference;
 mod refusals;
 mod rename;
 mod reserved;
+mod suffixed;

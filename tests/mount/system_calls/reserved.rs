@@ -25,7 +25,7 @@ fn reserved_names_refuse_what_they_cannot_be(server: &mut dyn Server) {
         ("os.rename('@status', 'other')", "EPERM"),
         ("os.mkdir('missing@dir')", "ENOENT"),
         ("os.rename('f@dir', 'other')", "EXDEV"),
-        ("os.rename('f', 'other@eph')", "EXDEV"),
+        ("os.rename('f', 'other@fd')", "EXDEV"),
         ("os.mkdir('d/@data')", "EINVAL"),
         ("os.mknod('d/@data'), os.stat('d/@data').st_size", "None 0"),
     ] {

@@ -1,0 +1,162 @@
+//! Renames to a name with `@seq`, `@eph` or `@ttl`. The new znode has its data from the start, as
+//! after ZooKeeper's `create`, whereas a copy would be empty at first.
+
+use fuser::Errno;
+use znodefs::wire::request::CreateRequest;
+use znodefs::{ErrorCode, Stat, path};
+
+use super::{Name, RenameKind, checked, raise_barriers, renamer, targets_of};
+use crate::cache::{Dentry, Moment, Outcome};
+use crate::caller::Caller;
+use crate::failure::{Result, require};
+use crate::metadata::Metadata;
+use crate::naming;
+use crate::naming::suffix::Suffix;
+use crate::ops::lifetimes::{fits, holds};
+use crate::ops::lock_znode::{self, NewZnode};
+use crate::ops::{Filesystem, area};
+use crate::tree::rename::{MovedZnode, move_subtree, new_acls};
+use crate::tree::{Shape, Target, Znode};
+
+/// Returns whether a rename can create a znode with this suffix.
+pub(super) fn is_supported(suffix: Suffix) -> bool {
+    suffix.process.is_none() && !suffix.file_descriptor && !suffix.container
+}
+
+/// Makes one attempt at a rename. Returns false after concurrent changes.
+pub(super) async fn try_move(
+    fs: &Filesystem,
+    caller: Caller,
+    [from, to]: [&Name; 2],
+    suffix: Suffix,
+    kind: RenameKind,
+) -> Result<bool> {
+    let Some(source) = read_source(fs, from, to).await? else { return Ok(false) };
+    let mut replaced = None;
+    if suffix.sequential {
+        file_name(fs, to, &format!("{}{}", to.path, "0".repeat(naming::COUNTER_LENGTH)))?;
+    } else if let Some((found, shape)) = to.fetch(fs).await? {
+        if found.is_abandoned() {
+            return fs.tree.reap(&to.path, None).await.map(|_| false);
+        }
+        let may_replace =
+            kind == RenameKind::Replace && shape == Shape::File && from.path != to.path;
+        require(may_replace && fits(fs, suffix, &to.path, &found).await?, Errno::EEXIST)?;
+        require(holds(fs, caller, &to.path, &found.stat, suffix).await, Errno::EEXIST)?;
+        fs.locks.check_not_late(caller.thread, &to.path, &found.stat).await?;
+        replaced = Some(Target::new(&*to.path, &found.stat));
+    }
+    let sources = std::slice::from_ref(&source);
+    let operations = checked(move_subtree(sources, &to.path, None, renamer(fs)), sources)?;
+    let acl = new_acls(&operations).next().map(|(_, acl)| acl.to_vec()).unwrap_or_default();
+    let (mode, ttl_ms) = (suffix.create_mode(), suffix.time_to_live_ms());
+    let new = CreateRequest::new(&to.path, source.data.clone(), acl, mode, ttl_ms);
+    let lineage = lock_znode::lineage(fs, caller.thread, suffix).await;
+    let pending = (fs.committer.begin_rename().await, raise_barriers(fs, sources, to));
+    let asked = fs.cache.moment();
+    let created = match send(fs, caller, [from, to], &source, &new, replaced).await {
+        Err(failure) if failure.code().is_some_and(is_conflict) => return Ok(false),
+        created => created?,
+    };
+    // The kernel gives the dentry with the suffix to the source's inode, so expire it.
+    fs.cache.lock().drop_source(from.dentry(), to.dentry(), false);
+    let Some((path, stat)) = created else { return Ok(true) };
+    let is_current = record_created(fs, asked, to, (&path, stat), &new)?;
+    drop(pending);
+    let znode = NewZnode {
+        requested: to.path.clone(),
+        path,
+        stat,
+        is_directory: false,
+        is_exclusive: false,
+        is_area_lock: false,
+        is_current,
+        suffix,
+        lineage,
+        process: None,
+        holder_name: None,
+    };
+    lock_znode::register(fs, caller.thread, znode, None).await;
+    Ok(true)
+}
+
+fn is_conflict(code: ErrorCode) -> bool {
+    use ErrorCode::{BadVersion, NoNode, NodeExists, NotEmpty};
+    matches!(code, BadVersion | NoNode | NodeExists | NotEmpty)
+}
+
+/// Returns the file name of a znode in the target's directory.
+fn file_name(fs: &Filesystem, to: &Name, znode: &str) -> Result<String> {
+    let is_root = fs.cache.inode(to.parent)?.is_root();
+    Ok(naming::file_name(path::name(znode), is_root).ok_or(Errno::ENAMETOOLONG)?)
+}
+
+/// Reads the source, without what only holds for its present znode. Fails with `EXDEV` unless it is
+/// a closed regular file, since open files could not move with it.
+async fn read_source(fs: &Filesystem, from: &Name, to: &Name) -> Result<Option<MovedZnode>> {
+    let (meant, shape) = from.find(fs).await?;
+    let is_open = fs.cache.inodes().at_path(&from.path).any(|inode| inode.is_open());
+    require(shape == Shape::File && !is_open, Errno::EXDEV)?;
+    let Some(mut sources) = from.read(fs, shape).await? else { return Ok(None) };
+    to.confine(fs, &mut sources).await?;
+    let Some(mut source) = sources.pop().filter(|it| meant.is(&it.stat)) else { return Ok(None) };
+    let is_ours = source.stat.ephemeral_owner.0 == 0 || fs.tree.own_session(&source.stat).is_some();
+    require(is_ours && !source.is_directory(), Errno::EXDEV)?;
+    area::set_ordinary(&mut source);
+    source.acl = Metadata { inode: None, ..Metadata::of(&source.acl) }.stored_in(&source.acl);
+    Ok(Some(source))
+}
+
+/// Sends the multi, and ends the locks that the source and a replaced target were.
+async fn send(
+    fs: &Filesystem,
+    caller: Caller,
+    [from, to]: [&Name; 2],
+    source: &MovedZnode,
+    new: &CreateRequest<'_>,
+    replaced: Option<Target>,
+) -> Result<Option<(String, Stat)>> {
+    let replaces = replaced.is_some();
+    let targets = targets_of([from, to], std::slice::from_ref(source), replaced);
+    let (mut created, mut old) = (None, None);
+    let creation = Box::pin(async {
+        created = fs.tree.create_from(source, new, replaces, &targets).await?;
+        Ok(())
+    });
+    let replacement = async {
+        if !replaces {
+            return creation.await;
+        }
+        old = fs.locks.remove(caller.thread, &to.path, false, creation).await?;
+        Ok(())
+    };
+    let moved = fs.locks.remove(caller.thread, &from.path, false, replacement).await?;
+    for lock in moved.into_iter().chain(old) {
+        fs.committer.end_lock(&lock).await;
+    }
+    Ok(created)
+}
+
+/// Records the new znode under its own name, of which the kernel knows nothing. Returns whether it
+/// is known not to have changed since.
+fn record_created(
+    fs: &Filesystem,
+    asked: Moment,
+    to: &Name,
+    (path, stat): (&str, Stat),
+    new: &CreateRequest<'_>,
+) -> Result<bool> {
+    let name = file_name(fs, to, path)?;
+    let znode = Znode { stat, acl: new.acl.as_slice().into(), null_data: Some(new.data.is_none()) };
+    let mut view = fs.cache.lock();
+    let old = view.inodes().find(to.parent, &name).filter(|it| it.czxid() < stat.czxid);
+    if let Some(number) = old.map(|inode| inode.number) {
+        view.record(Outcome::Gone(number));
+    }
+    let dentry = Dentry::new(to.parent, &name);
+    let (inode, as_of) = view.created(asked, dentry, path, znode, new.data.clone());
+    view.report_under_own_name(&inode, fs.tree.service().last_zxid());
+    drop(view);
+    fs.forget(inode.number, 1);
+    Ok(as_of.is_some())
+}

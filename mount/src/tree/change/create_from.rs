@@ -1,0 +1,73 @@
+//! Creates a sequential, ephemeral or TTL znode in the transaction that deletes the file with its
+//! data.
+
+use fuser::Errno;
+use znodefs::client::{Error, Operations};
+use znodefs::wire::Request;
+use znodefs::wire::request::CreateRequest;
+use znodefs::{CreateMode, Stat, Zxid};
+
+use super::{explain_ttl, unknown_outcome};
+use crate::failure::{Failure, Result};
+use crate::tree::rename::MovedZnode;
+use crate::tree::{Target, Tree};
+
+impl Tree {
+    /// Moves a file into a new znode. With `replaces`, first deletes the znode at that path.
+    /// Returns the new path and stat; `None` if another client has removed the znode before they
+    /// were known.
+    pub(crate) async fn create_from(
+        &self,
+        source: &MovedZnode,
+        new: &CreateRequest<'_>,
+        replaces: bool,
+        targets: &[Target],
+    ) -> Result<Option<(String, Stat)>> {
+        let mode = CreateMode::from_flags(new.flags).unwrap_or(CreateMode::Persistent);
+        let mut requests = Vec::new();
+        requests.extend(replaces.then_some(Request::Delete { path: new.path, version: -1 }));
+        requests.push(Request::Create(new.clone()));
+        requests.push(Request::Delete { path: &source.path, version: source.stat.version });
+        let created = match self.once(&requests, targets).await {
+            Ok(Some(applied)) => match self.find_created(new, mode, applied).await {
+                Err(failure) if failure.errno() == Errno::ESTALE => Ok(None),
+                found => found.map(Some),
+            },
+            Ok(None) => Box::pin(self.create_from_unmarked(source, new, &requests, targets)).await,
+            Err(failure) => Err(failure),
+        };
+        created.map_err(|failure| match failure {
+            Failure::Server(Error::RequestTooLarge { .. }) => Errno::EXDEV.into(),
+            failure => explain_ttl(new, failure),
+        })
+    }
+
+    /// The multi deletes the source, so it cannot be applied twice.
+    async fn create_from_unmarked(
+        &self,
+        source: &MovedZnode,
+        new: &CreateRequest<'_>,
+        requests: &[Request<'_>],
+        targets: &[Target],
+    ) -> Result<Option<(String, Stat)>> {
+        let is_sequential = CreateMode::from_flags(new.flags).is_some_and(|it| it.is_sequential());
+        let before = self.service.last_zxid();
+        let send = || async { Ok(self.multi(requests.to_vec()).await?.0) };
+        let check = || async move {
+            self.sync(&source.path).await?;
+            if self
+                .exists(&source.path, false)
+                .await?
+                .is_some_and(|it| it.czxid == source.stat.czxid)
+            {
+                return Ok(None);
+            }
+            // Another client may have removed the source instead.
+            let fits = |found: &Stat| found.data_length == source.stat.data_length;
+            let found = self.find_since(new.path, is_sequential, before, fits).await?;
+            found.map(|(_, stat)| Some(stat.czxid)).ok_or_else(|| unknown_outcome(new.path))
+        };
+        let zxid = self.resolve(targets, send, check).await.0?;
+        self.find_since(new.path, is_sequential, Zxid(zxid.0 - 1), |it| it.czxid == zxid).await
+    }
+}
