@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use znodefs::ErrorCode::{InvalidAcl, NodeExists, NotReadOnly, ThrottledOp};
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
-use znodefs::{Acl, CreateMode, SessionId};
+use znodefs::{Acl, CreateMode, Permissions, SessionId};
 
 use super::{PendingReply, Tree};
 use crate::metadata::Metadata;
@@ -95,17 +95,21 @@ impl Tree {
         })
     }
 
-    /// Creates an empty znode that keeps an ACL in use. It is persistent, so that the ACL stays in
-    /// use between runs of the mount. With the scheme `auth`, whose meaning depends on the session,
-    /// it is ephemeral.
+    /// Creates an empty znode that keeps an ACL in use. One that anyone may read is persistent, so
+    /// that the ACL stays in use between runs of the mount. Any other would stop tools that walk
+    /// the tree, and ends with the session, on which the scheme `auth` depends too.
     fn pin_acl(&self, session: SessionId, acl: &[Acl]) -> PendingReply {
         let text: String = acl.iter().map(|entry| format!("{entry},")).collect();
         let hash = crc32c::crc32c(text.as_bytes());
-        let (path, mode) = match acl.iter().any(|entry| entry.scheme == "auth") {
-            true => {
+        let is_public = acl.iter().all(|entry| entry.scheme != "auth")
+            && acl
+                .iter()
+                .any(|it| it.scheme == "world" && it.permissions.intersects(Permissions::READ));
+        let (path, mode) = match is_public {
+            true => (format!("{MARKER_PREFIX}acl-{hash:08x}"), CreateMode::Persistent),
+            false => {
                 (format!("{MARKER_PREFIX}{:x}-acl-{hash:08x}", session.0), CreateMode::Ephemeral)
             }
-            false => (format!("{MARKER_PREFIX}acl-{hash:08x}"), CreateMode::Persistent),
         };
         let create = CreateRequest::new(&path, Some(Vec::new().into()), acl.to_vec(), mode, 0);
         self.service.submit_absolute(&Request::Create(create))
