@@ -80,6 +80,13 @@ pub fn holder_path(czxid: Zxid) -> String {
     format!("{MARKER_PREFIX}holder-{:x}", czxid.0)
 }
 
+/// Returns whether an absolute path is that of a *pin*: an empty znode with which a mount keeps an
+/// ACL in use on Apache ZooKeeper. A pin has that ACL, so it may be unreadable.
+pub fn is_acl_pin(path: &str) -> bool {
+    let name = path.strip_prefix(MARKER_PREFIX);
+    name.is_some_and(|name| name.starts_with("acl-") || name.contains("-acl-"))
+}
+
 /// Returns the ACL of a symbolic link that is open to everyone.
 pub fn open_link() -> Vec<Acl> {
     Fields(vec!["mode=120777"]).stored_in(&Acl::open())

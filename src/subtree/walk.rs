@@ -1,7 +1,9 @@
-//! Walks a subtree in depth-first order, parents before children, with pipelined requests.
+//! Walks a subtree in depth-first order, parents before children, with pipelined requests. It
+//! passes over the [pins](is_acl_pin) of mounts.
 
-use super::WINDOW;
+use super::{WINDOW, absolute};
 use crate::client::{Client, Error, Operations};
+use crate::metadata::is_acl_pin;
 use crate::{ErrorCode, Stat, path};
 
 /// A znode of the walk.
@@ -96,7 +98,10 @@ impl<'a> TreeWalk<'a> {
         }
         names.sort_unstable_by(|a, b| b.cmp(a));
         let paths = names.iter().map(|name| path::join(&parent.path, name));
-        let paths = paths.filter(|path| (self.is_wanted)(path)).enumerate();
+        let may_have_pins = absolute(self.client.chroot(), &parent.path) == "/zookeeper";
+        let is_pin =
+            |path: &str| may_have_pins && is_acl_pin(&absolute(self.client.chroot(), path));
+        let paths = paths.filter(|path| !is_pin(path) && (self.is_wanted)(path)).enumerate();
         self.stack.extend(paths.map(|(index, path)| PendingVisit {
             path,
             depth: parent.depth + 1,

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use nix::sys::stat::Mode;
 use znodefs::wire::Request;
 use znodefs::{Acl, Permissions};
-use znodefs_tests::{DebianZooKeeper, Server, WireClient, wait_until};
+use znodefs_tests::{DebianZooKeeper, Directory, Server, WireClient, binary, wait_until};
 
 use crate::LIMIT;
 
@@ -99,4 +99,26 @@ fn the_names_of_former_holders_do_not_pile_up_in_zookeeper() {
     mount.sh("mkdir held@eph; for n in 1 1 2 3; do mkdir $n@eph; rmdir $n; done").ok();
     let names = WireClient::connect(&server.address()).children("/zookeeper");
     assert_eq!(names.iter().filter(|name| name.contains("holder")).count(), 2, "{names:?}");
+}
+
+#[test]
+fn private_pins_in_zookeeper_stop_no_tool_and_end_with_their_mount() {
+    let (server, local) = (DebianZooKeeper::start(), Directory::new());
+    let credentials = local.join("credentials");
+    fs::write(&credentials, "digest:alice:secret\n").unwrap();
+    fs::set_permissions(&credentials, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+    let mount = server.mount(&["-o", &format!("credentials={}", credentials.display())]);
+    mount.sh("echo a > f; sed -i s/a/b/ f; rm f").ok();
+    let mut client = WireClient::connect(&server.address());
+    let mut unreadable = || {
+        let paths = client.children("/zookeeper").into_iter().map(|it| format!("/zookeeper/{it}"));
+        paths.filter(|path| client.get(path) == Err(znodefs::ErrorCode::NoAuth)).count()
+    };
+    assert_ne!(unreadable(), 0);
+    let znode = format!("{} --servers {}", binary("znode").display(), server.address());
+    for command in ["tree /", "ls -R /", "ls -l /zookeeper", "ls --sizes /"] {
+        assert!(!mount.sh(&format!("{znode} {command}")).ok().contains("acl-"), "{command}");
+    }
+    drop(mount);
+    wait_until("the private pins are gone", LIMIT, || unreadable() == 0);
 }

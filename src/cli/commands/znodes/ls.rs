@@ -3,6 +3,8 @@
 use std::io::{BufWriter, Write};
 
 use znodefs::client::{Client, Operations};
+use znodefs::metadata::is_acl_pin;
+use znodefs::subtree::absolute;
 use znodefs::{ErrorCode, path};
 
 use crate::cli::arguments::parse_path;
@@ -69,7 +71,8 @@ impl LsCommand {
     }
 
     async fn print_with_stats(&self, client: &Client, out: &mut impl Write) -> Result<(), Failure> {
-        let names = self.children(client).await?;
+        let mut names = self.children(client).await?;
+        names.retain(|name| !is_acl_pin(&absolute(client.chroot(), &path::join(&self.path, name))));
         let ask = |name: &String| client.exists(&path::join(&self.path, name), false);
         let mut refusals = Vec::new();
         pipeline(names, ask, |name, stat| {
