@@ -57,6 +57,7 @@ install_needs() {
     need 'logrotate' logrotate
     need '::watchers_that_read_' nodejs
     need '::vim_' vim
+    need '::a_renewal_keeps_the_acl_' acl
     need '::make_' make
     need '::pip_' python3-venv
     need '::npm_' npm

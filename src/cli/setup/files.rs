@@ -1,11 +1,15 @@
 //! Reads and replaces small files, so that a reader or a crash never meets half of one.
 
+use std::ffi::{CStr, CString};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use nix::unistd::User;
+use nix::errno::Errno;
+use nix::unistd::{User, geteuid};
 
 use crate::cli::failure::Failure;
 
@@ -25,9 +29,11 @@ pub fn read(path: &Path) -> Result<Option<String>, Failure> {
     }
 }
 
-/// Writes a file durably, unless it has this text. An existing file keeps its group and mode, and
-/// without `owner` its owner: the administrator may have shared a key with a service.
+/// Writes a file durably, unless it has this text. An existing file keeps its group, mode and POSIX
+/// ACL, and without `owner` its owner; a symbolic link stays. The administrator may have shared a
+/// key with a service in these ways.
 pub fn write(path: &Path, text: &str, mode: u32, owner: Option<&User>) -> Result<(), Failure> {
+    let path = &follow_links(path).map_err(cannot("write", path))?;
     let old = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
     let old_owner = old.as_ref().map(MetadataExt::uid);
     let uid = owner.map(|user| user.uid.as_raw()).or(old_owner);
@@ -40,6 +46,9 @@ pub fn write(path: &Path, text: &str, mode: u32, owner: Option<&User>) -> Result
         let mut new = tempfile::NamedTempFile::new_in(directory)?;
         new.write_all(text.as_bytes())?;
         fchown(&new, uid, gid)?;
+        if old.is_some() {
+            copy_acl(path, new.as_file())?;
+        }
         let mode = old.map_or(mode, |old| old.mode() & 0o777);
         new.as_file().set_permissions(Permissions::from_mode(mode))?;
         new.as_file().sync_all()?;
@@ -47,6 +56,48 @@ pub fn write(path: &Path, text: &str, mode: u32, owner: Option<&User>) -> Result
         File::open(directory)?.sync_all()
     };
     replace().map_err(cannot("write", path))
+}
+
+/// Follows the symbolic links of root and of this user. Any other link is left to be replaced: a
+/// service that owns its directory must not choose which file the administrator overwrites.
+fn follow_links(path: &Path) -> io::Result<PathBuf> {
+    const LINKS_MAX: usize = 40;
+    let is_trusted =
+        |it: fs::Metadata| it.is_symlink() && [0, geteuid().as_raw()].contains(&it.uid());
+    let mut path = path.to_path_buf();
+    for _ in 0..LINKS_MAX {
+        if !fs::symlink_metadata(&path).is_ok_and(is_trusted) {
+            return Ok(path);
+        }
+        path = path.parent().unwrap_or(&path).join(fs::read_link(&path)?);
+    }
+    Err(Errno::ELOOP.into())
+}
+
+/// Gives a new file the POSIX ACL of an old one, or none, whatever its directory passes on.
+fn copy_acl(old: &Path, new: &File) -> io::Result<()> {
+    const NAME: &CStr = c"system.posix_acl_access";
+    /// Linux allows no longer extended attribute.
+    const LENGTH_MAX: usize = 64 * 1024;
+    let (old, new) = (CString::new(old.as_os_str().as_bytes())?, new.as_raw_fd());
+    let mut acl = vec![0_u8; LENGTH_MAX];
+    // SAFETY: the strings end with a null byte, and `acl` has at least the lengths that are passed.
+    let result = unsafe {
+        let length =
+            libc::lgetxattr(old.as_ptr(), NAME.as_ptr(), acl.as_mut_ptr().cast(), acl.len());
+        match Errno::result(length) {
+            Ok(length) => {
+                libc::fsetxattr(new, NAME.as_ptr(), acl.as_ptr().cast(), length as usize, 0)
+            }
+            Err(Errno::ENODATA) => libc::fremovexattr(new, NAME.as_ptr()),
+            Err(Errno::EOPNOTSUPP) => 0,
+            Err(errno) => return Err(errno.into()),
+        }
+    };
+    match Errno::result(result) {
+        Ok(_) | Err(Errno::ENODATA) => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
 }
 
 pub fn remove(path: &Path) -> Result<(), Failure> {

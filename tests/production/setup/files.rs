@@ -127,6 +127,29 @@ fn a_renewal_keeps_edits_and_a_shared_key() {
 }
 
 #[test]
+fn a_renewal_keeps_the_acl_of_a_key_and_a_link_to_it() {
+    let Some(machines) = initialized() else { return };
+    let renew = format!("znode ensemble renew prod zk1; {JOIN} - < prod/zk1.bundle");
+    machines.sh("admin", &renew).ok();
+    let share = "cd /etc/znodefs; mkdir keys; mv host.pem keys; ln -s keys/host.pem .
+        setfacl -m u:7:r keys/host.pem; cp host.pem old";
+    let show = "cd /etc/znodefs; readlink host.pem; getfacl -cn keys/host.pem";
+    machines.sh("zk1", share).ok();
+    let before = machines.sh("zk1", show).ok();
+    assert!(before.contains("user:7:r--") && before.contains("group::---"), "{before}");
+    machines.sh("admin", &renew).ok();
+    assert_eq!(machines.sh("zk1", show).ok(), before);
+    machines.sh("zk1", "cd /etc/znodefs; ! cmp -s old keys/host.pem").ok();
+
+    // The link of a service must not lead root to another file.
+    machines
+        .sh("zk1", "cd /etc/znodefs; ln -sf old host.pem; chown -h 7 host.pem; cp old kept")
+        .ok();
+    machines.sh("admin", &renew).ok();
+    machines.sh("zk1", "cd /etc/znodefs; cmp old kept && test ! -L host.pem").ok();
+}
+
+#[test]
 fn mistakes_leave_the_administrators_directory_unchanged() {
     let Some(machines) = initialized() else { return };
     let before = machines.sh("admin", "ls; cksum prod/*").ok();
