@@ -32,6 +32,7 @@ accepted! {
     Fenced | "guarantees.md" | "Its changes of the tree fail until it gives the lock back"
     ForeignUnlock | "guarantees.md" | "its cleanup does not remove the lock of the next holder"
     MissedRename | "events.md" | "Otherwise, and if `mv` copies, it sees a deletion"
+    MissedNumber | "files.md" | "a mount that has the old name cached and"
     MissedReplacement | "guarantees.md" | "on a mount that has missed the rename, as in an outage"
     RemovedDescriptor | "guarantees.md" | "The data of a descriptor goes to its own file, or the write fails with ESTALE."
     RemovedContent | "files.md" | "Its file shows what was last read here"

@@ -1,11 +1,13 @@
 //! Compares the replies of tmpfs and a mount, and finds the accepted difference that explains them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
 
 use nix::errno::Errno::{EISDIR, ENOENT, ENOTDIR, ESTALE};
 use znodefs_tests::local_disk::Accepted;
 
-use crate::program::Reply;
+use crate::held::History;
+use crate::program::{Output, Reply};
 use crate::reference::Reference;
 use crate::step::{HOSTS, Start, Step};
 
@@ -51,7 +53,7 @@ impl Identities {
         match reference.replacements.contains(&file) {
             _ if !self.shown.iter().any(is_other) => {}
             _ if reference.missed.iter().any(|it| reference.is_within(file, it)) => {
-                Accepted::MissedRename.count()
+                Accepted::MissedNumber.count()
             }
             _ if is_other(&self.shown[*host]) => return Err("an inode number has changed".into()),
             true => Accepted::ReplacedNumber.count(),
@@ -95,8 +97,10 @@ pub struct Case<'a> {
     pub step: &'a Step,
     /// The inodes at which its paths start, or that of its descriptor.
     pub starts: &'a [u64],
-    /// Whether the host has the call's file open.
-    pub is_open: bool,
+    /// Those of `starts` that the host holds.
+    pub histories: &'a [History],
+    /// The lengths of the values that the host's readers of the call's file may hold.
+    pub own_lengths: BTreeSet<u64>,
     pub expected: &'a Reply,
     /// The state before the call.
     pub reference: &'a Reference,
@@ -113,9 +117,40 @@ impl Case<'_> {
         }
     }
 
+    /// Returns whether a descriptor shows a file that has replaced its own during an outage.
+    fn is_of_successor(&self, found: &Output) -> bool {
+        let Case { step, reference, .. } = self;
+        self.histories.iter().flat_map(|it| &it.successors).any(|file| {
+            match reference.tree.get(file) {
+                _ if step.is("fread mapped") => reference.is_from(*file, &found.text),
+                Some((_, now)) if step.is("fstat") => {
+                    found.text.starts_with(&format!("mode={:o} owner={}:", now.mode(), now.uid()))
+                }
+                _ => step.is("fstat") && found.text.ends_with("links=0"),
+            }
+        })
+    }
+
+    /// Returns whether a call has the result that it would have if another host had removed the
+    /// file or directory at which it starts.
+    fn is_as_if_removed(&self, found: &Reply) -> bool {
+        let Case { step, starts, reference, .. } = self;
+        let is_on_descriptor = step.paths().all(|(_, rest)| rest.is_empty());
+        match found {
+            Err(ESTALE) if is_on_descriptor => step.is("fwrite fchmod fread map"),
+            Err(ESTALE | ENOENT) => !is_on_descriptor,
+            Err(_) => false,
+            // A removed directory keeps its parent.
+            Ok(_) if step.paths().any(|(_, rest)| rest.starts_with("..")) => step.is_read(),
+            Ok(found) if step.is("stat lstat fstat") => found.text.ends_with("links=0"),
+            Ok(found) if step.is("fread mapped") => reference.is_from(starts[0], &found.text),
+            Ok(found) => step.is("list") && found.text.is_empty(),
+        }
+    }
+
     pub fn excuse(&self, found: &Reply) -> Option<Accepted> {
         let Case { step, starts, reference, .. } = self;
-        let was_missed = starts.iter().any(|it| reference.missed[step.host].contains(it));
+        let was_missed = self.histories.iter().any(|it| it.was_missed);
         let is_removed = starts.iter().any(|it| reference.path(*it).is_none());
         let is_changed_late = starts.iter().any(|it| reference.changed_late.contains(it));
         let is_own_value = step.is("fread mapped")
@@ -131,14 +166,18 @@ impl Case<'_> {
             _ => false,
         };
         Some(match found {
-            Ok(_) if was_missed && is_removed => Accepted::MissedReplacement,
+            Ok(found) if self.is_of_successor(found) => Accepted::MissedReplacement,
             Ok(_) if is_changed_late && differs_in(&["mode", "owner"]) => Accepted::RemovedMode,
-            Ok(_) if self.is_open && differs_in(&["size"]) => Accepted::OwnLength,
+            Ok(found)
+                if differs_in(&["size"])
+                    && found.size().is_some_and(|it| self.own_lengths.contains(&it)) =>
+            {
+                Accepted::OwnLength
+            }
             Ok(_) if is_removed && reference.was_rewritten(starts[0]) && differs_in(&["size"]) => {
                 Accepted::RemovedContent
             }
-            Err(ESTALE | ENOENT) if was_missed => Accepted::MissedRename,
-            Ok(_) if was_missed && step.is_read() => Accepted::MissedRename,
+            _ if was_missed && self.is_as_if_removed(found) => Accepted::MissedRename,
             Err(ESTALE) if is_removed && step.is("fwrite fchmod") => Accepted::RemovedDescriptor,
             _ if is_own_value && step.is("mapped") && reference.was_rewritten(starts[0]) => {
                 Accepted::OldMapping

@@ -7,6 +7,7 @@ mod dentries;
 mod events;
 mod fleet;
 mod generator;
+mod held;
 mod judge;
 mod kernel;
 mod program;

@@ -30,6 +30,13 @@ pub struct Output {
     pub inodes: Vec<u64>,
 }
 
+impl Output {
+    /// Returns the size that a stat(2) has shown.
+    pub fn size(&self) -> Option<u64> {
+        self.text.split(' ').find_map(|field| field.strip_prefix("size="))?.parse().ok()
+    }
+}
+
 pub type Reply = Result<Output, Errno>;
 
 type Job = Box<dyn FnOnce(&mut State) + Send>;

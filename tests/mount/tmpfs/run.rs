@@ -11,6 +11,7 @@ use znodefs_tests::local_disk::Accepted;
 use crate::dentries::Dentries;
 use crate::events::Watcher;
 use crate::fleet::Fleet;
+use crate::held::Held;
 use crate::judge::{Case, Identities};
 use crate::program::Program;
 use crate::reference::Reference;
@@ -28,6 +29,7 @@ struct Twins {
     on_mount: Program,
     watchers: Vec<Watcher>,
     dentries: Dentries,
+    held: Held,
 }
 
 pub struct Run<'a> {
@@ -61,14 +63,17 @@ impl Run<'_> {
         self.fleet.hosts[host].settle();
         let top = self.fleet.hosts[host].mount.join(self.fleet.sequences.to_string());
         let [on_tmpfs, on_mount] = [self.top.path().into(), top].map(Program::start);
-        let (watchers, dentries) = Default::default();
-        self.twins[host] = Some(Twins { on_tmpfs, on_mount, watchers, dentries });
+        let (watchers, dentries, held) = Default::default();
+        self.twins[host] = Some(Twins { on_tmpfs, on_mount, watchers, dentries, held });
     }
 
     fn read_tmpfs(&mut self) {
         self.reference.update(self.top.path(), self.fleet.hosts.each_ref().map(|it| it.is_cut));
         let all = self.fleet.hosts.iter().zip(self.twins.iter_mut().flatten());
-        for (host, Twins { on_tmpfs, dentries, .. }) in all {
+        for (host, Twins { on_tmpfs, dentries, held, .. }) in all {
+            if host.is_cut {
+                held.miss(&self.reference);
+            }
             for slot in SLOTS {
                 let inode = on_tmpfs.inode((Start::Descriptor(slot), ""));
                 if inode.is_some_and(|it| self.reference.was_renamed(it)) {
@@ -166,7 +171,7 @@ impl Run<'_> {
 
     fn call(&mut self, step: &Step) -> Result<(), End> {
         let starts: Vec<_> = step.paths().filter_map(|it| self.inode_at(step.host, it.0)).collect();
-        let Twins { on_tmpfs, on_mount, watchers, dentries } =
+        let Twins { on_tmpfs, on_mount, watchers, dentries, held } =
             self.twins[step.host].as_mut().expect("twins");
         let (expected, mut found) = (on_tmpfs.call(step), on_mount.call(step));
         if expected.is_ok() {
@@ -194,15 +199,20 @@ impl Run<'_> {
             let slot = Start::Descriptor(step.arguments[1].parse().expect("a descriptor"));
             self.identities.open(step.host, slot, on_tmpfs.inode((slot, "")));
         }
-        let held = SLOTS.map(|slot| on_tmpfs.inode((Start::Descriptor(slot), "")));
-        let is_open = expected.iter().flat_map(|it| &it.inodes).any(|it| held.contains(&Some(*it)));
+        let histories: Vec<_> = step.paths().filter_map(|it| held.get(it.0).cloned()).collect();
+        let own_lengths =
+            expected.iter().flat_map(|it| &it.inodes).flat_map(|it| held.lengths_of(*it));
         let case = Case {
-            is_open,
+            own_lengths: own_lengths.collect(),
             step,
             starts: &starts,
+            histories: &histories,
             expected: &expected,
             reference: &self.reference,
         };
+        if let Ok(found) = &found {
+            held.call(step, found, &self.reference, |path| on_tmpfs.inode(path));
+        }
         let Err(mut difference) = self.identities.compare(&case, &found) else { return Ok(()) };
         if case.may_be_of_an_outdated_name(&found) {
             self.fleet.hosts[step.host].settle();

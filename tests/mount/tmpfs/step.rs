@@ -23,7 +23,7 @@ pub struct Step {
 }
 
 /// Where a path starts.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Start {
     Top,
     WorkingDirectory,
