@@ -1,6 +1,46 @@
 //! Facts about the process behind a request, of which the kernel only reports the thread. This is
 //! the only reader of `/proc`. Such a read can wait for the process, so the mount makes it through
 //! [`Caller::inspect`], never on a thread that serves requests or while it holds a lock.
+//!
+//! # Where the mount depends on who calls
+//!
+//! **This list is closed.** A guess about a program is wrong for some other program. Mend a fault
+//! with a fact about files, or by narrowing a guess below.
+//!
+//! | the mount looks at | to decide | in |
+//! |---|---|---|
+//! | **name and arguments** | | |
+//! | `mkdir` without `-p` | to hide a directory from the loser of a race | `ops/cacheable/mkdir_race.rs` |
+//! | `mkdir -p`, `install` | that a creation in an area is no lock | `ops/area.rs` |
+//! | `tar`, or `O_NOCTTY` in the call | that `O_NONBLOCK` is no `@seq` | `ops/create.rs` |
+//! | `mkdir` or `ln` below a shell | whom a lock without a PID fences | `ops/area/taker.rs` |
+//! | `rm`, `rmdir`, `unlink`, and their operands | that a lost lock is given back | `caller/system_call.rs` |
+//! | `rm -r` with the directory open | the same for a lock directory | `ops/lifetimes.rs` |
+//! | a shell with a descriptor from 10 up | that its child has only moved its output | `caller/output.rs` |
+//! | the program, or the script behind `mkdir` or `sudo` | names in locks, logs and problems | `caller/locks.rs`, `locks/refusals.rs` |
+//! | **descriptors** | | |
+//! | a file that is only descriptor 1 or 2 | that only the last close commits | `files/closes.rs` |
+//! | a new child with the file as its output | that the child is the opener | `files/closes.rs` |
+//! | the opener, and its last descriptor | which call commits, and who gets the error | `files/policy.rs` |
+//! | the opener, or descriptors 0 to 9 | which size `stat` shows | `files/length.rs` |
+//! | the opener, its main thread and offset | when a reader gets a newer value | `ops/files/unread.rs` |
+//! | the thread with a lease on the pages | who waits for whom | `fuse/page_leases.rs` |
+//! | who has a locked file open | the holder and the end of a file lock | `locks/holder.rs` |
+//! | **system call** | | |
+//! | `fcntl` or `flock` | the owner of a file lock | `ops/locking.rs` |
+//! | `unlink` or `rmdir` | the placeholder of a lost lock | `ops/lifetimes.rs` |
+//! | path or descriptor, and the thread's recent calls | whether `ESTALE` makes the kernel retry | `ops/estale.rs` |
+//! | a call that only creates | `EEXIST` for a private lock | `ops/area.rs` |
+//! | **ancestry** | | |
+//! | ancestors, with a second of grace | holder, fence, and output under a lock | `locks/holder.rs`, `locks/fences.rs` |
+//! | a written number that is an ancestor's PID | that a lock ends with that process | `ops/area/pid_file.rs` |
+//! | the exclusive creator of `@eph` or `@ttl`, its parent and later children | that `-o hard` drops kept data | `locks/unfenced.rs` |
+//! | the ancestors of a remover | whose files `rmdir` commits | `ops/remove.rs` |
+//! | process group, local locks, bind mounts | warnings | `caller/locks.rs`, `caller/mounts.rs` |
+//! | **facts** | | |
+//! | PID 1, an invisible PID, an exit, a signal that the thread certainly has | whether a call waits | `fuse/hard_mount.rs`, `caller/signals.rs` |
+//! | groups, capabilities, namespaces | permissions, and the process of `@pid=` | `ops/access.rs`, `caller/process.rs` |
+//! | the mount's own helper | that a call only replays an event | `fuse/replay.rs` |
 
 pub(crate) mod locks;
 pub(crate) mod mounts;
