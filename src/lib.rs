@@ -19,6 +19,8 @@ pub mod difference;
 #[doc(hidden)]
 pub mod duration;
 #[doc(hidden)]
+pub mod file_view;
+#[doc(hidden)]
 pub mod metadata;
 #[doc(hidden)]
 pub mod mount_report;

@@ -43,6 +43,17 @@ pub fn mode(acl: &[Acl]) -> Option<u32> {
     u32::from_str_radix(Fields::of(acl).get("mode")?, 8).ok()
 }
 
+/// Returns the stored user and group.
+pub fn owner(acl: &[Acl]) -> [Option<u32>; 2] {
+    let fields = Fields::of(acl);
+    ["uid", "gid"].map(|name| fields.get(name)?.parse().ok())
+}
+
+/// Returns whether a mount has created the znode for a program that kept the file open.
+pub fn was_created_open(acl: &[Acl]) -> bool {
+    Fields::of(acl).get(CREATED) == Some("open")
+}
+
 /// Returns whether mounts show the znode as a symbolic link, unless it has children.
 pub fn is_link(acl: &[Acl]) -> bool {
     mode(acl).is_some_and(|mode| mode & libc::S_IFMT == libc::S_IFLNK)

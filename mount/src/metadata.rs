@@ -6,13 +6,13 @@
 //! needs no additional request, and does not affect other clients.
 
 pub(crate) mod interim;
-pub(crate) mod permission;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::TimeOrNow;
 use percent_encoding::percent_decode_str;
+pub(crate) use znodefs::file_view::permission::{self, CONFINED};
 use znodefs::metadata::{HOLDER_ELSEWHERE, TTL_LOCK_MARK};
 use znodefs::recipe::lock_directory::MARK;
 use znodefs::{Acl, Permissions, Stat};
@@ -34,11 +34,6 @@ const AREA_LOCK_MARK: &str = "lock=area";
 
 /// The maximum length of all extended attributes of a znode, as on ext4.
 pub(crate) const XATTRS_LENGTH_MAX: usize = 4096;
-
-/// A flag in the stored mode: the ACL grants `world:anyone` less than the mode says, because the
-/// parent directory does. The mode's bits for others then apply only to the users of mounts, like
-/// those for the group.
-pub(crate) const CONFINED: u32 = 0o1000000;
 
 /// The stored metadata of a znode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -209,19 +204,6 @@ impl Metadata {
         self.mode.is_some_and(|mode| mode & libc::S_IFMT == libc::S_IFLNK)
     }
 
-    /// Returns the stored permission bits, adapted to the znode's current type: a file may have
-    /// become a directory, which readers may also search, and directories have the file `@data`.
-    pub(crate) fn permissions(&self, is_directory: bool) -> Option<u16> {
-        let mode = self.mode?;
-        let permissions = (mode & 0o7777) as u16;
-        let was_directory = mode & libc::S_IFMT == libc::S_IFDIR;
-        Some(match (was_directory, is_directory) {
-            (false, true) => permissions | (permissions & 0o444) >> 2,
-            (true, false) => permissions & 0o666,
-            _ => permissions,
-        })
-    }
-
     /// Returns the modification and access times of a znode.
     pub(crate) fn times(&self, stat: &Stat, is_directory: bool) -> (SystemTime, SystemTime) {
         let natural = natural_time(stat, is_directory);
@@ -380,14 +362,5 @@ mod tests {
         let (later, _) = metadata.times(&with(3), true);
         assert_eq!(set, UNIX_EPOCH + Duration::from_secs(20));
         assert!(later > set);
-    }
-
-    #[test]
-    fn a_file_that_became_a_directory_can_be_searched() {
-        let file = Metadata { mode: Some(libc::S_IFREG | 0o640), ..Metadata::default() };
-        assert_eq!(file.permissions(false), Some(0o640));
-        assert_eq!(file.permissions(true), Some(0o750));
-        let directory = Metadata { mode: Some(libc::S_IFDIR | 0o750), ..Metadata::default() };
-        assert_eq!(directory.permissions(false), Some(0o640));
     }
 }

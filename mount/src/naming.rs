@@ -1,10 +1,5 @@
-//! Maps znode names to file names and back, one to one. No I/O. Suffixes are parsed in
-//! [`crate::naming::suffix`].
-//!
-//! A name is *reserved* if the text after its last `@` has a meaning here: `dir`, a list of
-//! suffixes, `data` if nothing precedes the `@`, or `status` at the root. A single `@` before that
-//! text selects its meaning. Additional ones belong to the znode's name, so a znode with a reserved
-//! name is shown with one more `@`.
+//! Parses file names: the inverse of [`znodefs::file_view::names`], which says which names are
+//! reserved. No I/O. Suffixes are parsed in [`crate::naming::suffix`].
 
 pub(crate) mod flags;
 pub(crate) mod misspelling;
@@ -15,26 +10,21 @@ use std::os::unix::ffi::OsStrExt;
 
 use fuser::Errno;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode};
-use znodefs::path::is_forbidden;
+use znodefs::file_view::names::{Cut, Reserved, cut, is_znode_name};
+pub(crate) use znodefs::file_view::names::{DATA, OWN_ZNODE, file_name};
 pub(crate) use znodefs::recipe::lock_directory::HOLDER;
 
 use crate::naming::suffix::{Suffix, SuffixError};
 
 /// The maximum length of names in bytes (`NAME_MAX`).
-pub const NAME_LENGTH_MAX: usize = 255;
+pub const NAME_LENGTH_MAX: usize = znodefs::file_view::names::NAME_LENGTH_MAX;
 
 /// The number of digits that servers append to a sequential name.
 pub(crate) const COUNTER_LENGTH: usize = 10;
 
-/// The name of `/znodefs`, where mounts keep their lock queues. Listings hide it.
-pub(crate) const OWN_ZNODE: &str = "znodefs";
-
 /// The start of the absolute paths of markers, which listings hide. They are below `/zookeeper`,
 /// which tools that copy or compare trees skip.
 pub(crate) const MARKER_PREFIX: &str = znodefs::wire::filter::MARKER_PREFIX;
-
-/// The file with a directory's data.
-pub(crate) const DATA: &str = "@data";
 
 /// The directory with status files at the root.
 pub(crate) const STATUS: &str = "@status";
@@ -76,54 +66,6 @@ impl From<NameError> for Errno {
     fn from(error: NameError) -> Errno {
         if error == NameError::TooLong { Errno::ENAMETOOLONG } else { Errno::ENOENT }
     }
-}
-
-/// The meaning of the text after the last `@`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Reserved {
-    Directory,
-    Data,
-    Status,
-    Creation,
-}
-
-/// A reserved name, split at its last run of `@`.
-struct Cut<'a> {
-    before: &'a str,
-    run: usize,
-    behind: &'a str,
-    reserved: Reserved,
-}
-
-fn cut(name: &str, at_root: bool) -> Option<Cut<'_>> {
-    let last = name.rfind('@')?;
-    let behind = &name[last + 1..];
-    let before = name[..last].trim_end_matches('@');
-    let run = last + 1 - before.len();
-    let reserved = match behind {
-        "dir" => Reserved::Directory,
-        "data" if before.is_empty() => Reserved::Data,
-        "status" if before.is_empty() && at_root => Reserved::Status,
-        behind if suffix::is_suffix(behind) => Reserved::Creation,
-        _ => return None,
-    };
-    Some(Cut { before, run, behind, reserved })
-}
-
-/// Returns the file name of a znode, or `None` if it is too long or invalid: the kernel rejects a
-/// whole listing that contains a name with a slash. `at_root` tells whether the parent is the
-/// mount's root.
-pub(crate) fn file_name(znode_name: &str, at_root: bool) -> Option<String> {
-    if !is_znode_name(znode_name) {
-        return None;
-    }
-    let name = match cut(znode_name, at_root) {
-        None => znode_name.to_string(),
-        Some(Cut { before, run, behind, .. }) => {
-            format!("{before}{}{behind}", "@".repeat(run + 1))
-        }
-    };
-    (name.len() <= NAME_LENGTH_MAX).then_some(name)
 }
 
 /// Returns whether a name has a suffix for creation.
@@ -171,10 +113,6 @@ fn plain_znode_name(name: &str, at_root: bool) -> Result<String, NameError> {
 
 fn valid_znode_name(name: String) -> Result<String, NameError> {
     if is_znode_name(&name) { Ok(name) } else { Err(NameError::Invalid) }
-}
-
-fn is_znode_name(name: &str) -> bool {
-    !matches!(name, "" | "." | "..") && !name.chars().any(|c| c == '/' || is_forbidden(c))
 }
 
 /// Encodes all bytes except ASCII letters, digits and `-._~`, like

@@ -31,6 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use znodefs::client::SessionState;
+use znodefs::file_view::names;
 use znodefs::wire::filter::Description;
 use znodefs::wire::{Request, WatchedEvent};
 use znodefs::{Stat, Zxid, path};
@@ -44,7 +45,6 @@ use crate::events::described::Described;
 use crate::events::echo::{Decided, EchoFilter, ZnodeChange, ZnodeChangeKind};
 use crate::events::remote_changes::RemoteChanges;
 use crate::metadata::permission::ProvedIdentities;
-use crate::naming::{HOLDER, MARKER_PREFIX, OWN_ZNODE};
 use crate::options::limit::Limit;
 use effects::Effects;
 
@@ -369,10 +369,6 @@ impl KernelView {
 
     /// Returns whether a name is neither listed nor reported because only mounts use it.
     pub(crate) fn is_hidden(&self, directory: &str, name: &str) -> bool {
-        let is_marker = MARKER_PREFIX
-            .rsplit_once('/')
-            .is_some_and(|(parent, start)| directory == parent && name.starts_with(start));
-        let is_own = name == OWN_ZNODE && directory == "/";
-        name == HOLDER || (is_marker || is_own) && self.options.is_whole_tree
+        names::is_hidden(directory, name, self.options.is_whole_tree)
     }
 }

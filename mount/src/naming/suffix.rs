@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use znodefs::CreateMode;
+pub(super) use znodefs::file_view::names::{SUFFIX_KEYS as KEYS, is_suffix};
 
 /// How to create a znode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,13 +52,6 @@ pub(crate) enum SuffixError {
 
 /// The longest TTL that servers store: 40 bits of milliseconds.
 const TIME_TO_LIVE_MS_MAX: u64 = (1 << 40) - 1;
-
-pub(super) const KEYS: [&str; 6] = ["eph", "seq", "fd", "pid", "ttl", "container"];
-
-/// Returns whether a text is a list of suffixes, possibly with invalid values.
-pub(crate) fn is_suffix(text: &str) -> bool {
-    text.split(',').all(|item| KEYS.contains(&item.split_once('=').map_or(item, |(key, _)| key)))
-}
 
 impl Suffix {
     /// Parses the text after the `@`.

@@ -147,33 +147,15 @@ impl Access {
         acl: &[Acl],
         is_directory: bool,
     ) -> Ownership {
-        let permissions = match metadata.permissions(is_directory) {
-            // The ACL may have been restricted since the mode was stored.
-            Some(given) => given & self.permitted(metadata, acl, is_directory) & !self.umask,
-            None => self.default_permissions(acl, is_directory),
-        };
         Ownership {
             uid: metadata.uid.unwrap_or(self.uid),
             gid: metadata.gid.unwrap_or(self.gid),
-            permissions,
+            permissions: self.permissions(acl, metadata.mode, is_directory),
         }
     }
 
-    /// Returns the permission bits of a znode without a stored mode.
-    fn default_permissions(&self, acl: &[Acl], is_directory: bool) -> u16 {
-        let permissions = self.identities.mode(acl, is_directory);
-        permissions & !self.default_umask & !self.umask
-    }
-
-    /// Returns the permission bits that an ACL allows. The group uses this mount like the owner,
-    /// and ACLs have no permissions for executing and searching.
-    fn permitted(&self, metadata: &Metadata, acl: &[Acl], is_directory: bool) -> u16 {
-        let allowed = self.identities.mode(acl, is_directory);
-        let class = |bits: u16| bits & 6 | 1;
-        let is_confined = metadata.mode.is_some_and(|mode| mode & CONFINED != 0);
-        let owner = class(allowed >> 6);
-        let other = if is_confined { owner } else { class(allowed) };
-        0o7000 | owner << 6 | owner << 3 | other
+    fn permissions(&self, acl: &[Acl], stored: Option<u32>, is_directory: bool) -> u16 {
+        self.identities.permissions(acl, stored, is_directory, self.default_umask) & !self.umask
     }
 
     /// Returns a znode's ACL after a change to `mode`, which includes the file type. With
@@ -196,7 +178,7 @@ impl Access {
         let is_directory = mode & libc::S_IFMT == libc::S_IFDIR;
         let is_link = mode & libc::S_IFMT == libc::S_IFLNK;
         let shown = (mode & 0o7777) as u16 & !self.umask;
-        let is_default = !is_link && shown == self.default_permissions(&plain, is_directory);
+        let is_default = !is_link && shown == self.permissions(&plain, None, is_directory);
         metadata.mode = (!is_default).then_some(mode);
         metadata.stored_in(&plain)
     }

@@ -149,21 +149,8 @@ impl MountPlan {
         filesystem
     }
 
-    /// Returns the mount's ACL identities as (scheme, ID). A certificate with a role makes its
-    /// subject the owner of new znodes, as a credential does.
     fn identities(&self) -> Vec<(String, String)> {
-        let mut identities: Vec<_> = self.credentials.iter().map(Credential::identity).collect();
-        if let Some(tls) = &self.tls
-            && let Some(certificate) = tls.certificates().first()
-            && let Some(role) = znodefs::tls::role_of(certificate)
-        {
-            identities.extend(tls.subject().map(|subject| ("x509".into(), subject)));
-            identities.push((role::SCHEME.into(), role.name().into()));
-            for group in znodefs::tls::groups_of(certificate) {
-                identities.push((role::rule::GROUP_SCHEME.into(), group.as_str().into()));
-            }
-        }
-        identities
+        znodefs::file_view::permission::identities(&self.credentials, self.tls.as_ref())
     }
 
     pub(crate) fn has_role(&self) -> bool {

@@ -6,7 +6,7 @@ use std::slice::from_ref;
 use znodefs::ErrorCode::{BadVersion, NoAuth, NoNode, NodeExists, NotEmpty};
 use znodefs::client::Operations;
 pub(crate) use znodefs::recipe::lock_directory::may_be_lock_directory;
-use znodefs::recipe::lock_directory::{HOLDER, VERSION, is_lock_directory, is_marked};
+use znodefs::recipe::lock_directory::{HOLDER, VERSION, is_lock_directory};
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, Stat, Zxid, path};
@@ -22,7 +22,7 @@ const ABANDONED_MAX: i32 = 1024;
 impl Znode {
     /// Returns whether the znode is a lock directory whose holder is gone. Programs do not see it.
     pub(crate) fn is_abandoned(&self) -> bool {
-        self.stat.num_children == 0 && is_marked(&self.stat, &self.acl)
+        znodefs::file_view::is_abandoned(&self.stat, &self.acl)
     }
 }
 

@@ -1,9 +1,10 @@
-//! A znode as the mount knows it, and the only decision between file, link and directory. No I/O.
+//! A znode as the mount knows it, and the shape in which an inode shows it. No I/O.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::FileType;
+use znodefs::file_view::{self, FileKind};
 use znodefs::{Acl, SessionId, Stat, Zxid};
 
 use crate::formats::{convert, v1};
@@ -49,13 +50,7 @@ impl Znode {
     /// Returns whether the stat does not determine the file type, because the data may be empty or
     /// null.
     pub(crate) fn is_ambiguous(&self) -> bool {
-        !self.is_parent() && self.stat.data_length == 0 && self.null_data.is_none()
-    }
-
-    /// Returns whether the znode has children, or has had some and has no data that would make it a
-    /// file.
-    fn is_parent(&self) -> bool {
-        self.stat.num_children > 0 || self.stat.data_length == 0 && self.stat.cversion != 0
+        !file_view::is_parent(&self.stat) && self.stat.data_length == 0 && self.null_data.is_none()
     }
 
     /// Returns whether the znode has no bytes and was never set, as after the creation of a file.
@@ -72,7 +67,7 @@ impl Znode {
 
     /// Returns whether the znode is a new file whose creator has neither committed nor closed it.
     pub(crate) fn is_unfinished(&self) -> bool {
-        self.is_blank() && Metadata::of(&self.acl).created == Some(Created::Open)
+        file_view::is_unfinished(&self.stat, &self.acl)
     }
 
     /// Returns whether the znode is a new file that its creator has left empty.
@@ -85,13 +80,11 @@ impl Znode {
     /// of the directory inode that the kernel has for its name. That znode stays a directory after
     /// losing its last child, so that `rm -rf` works.
     pub(crate) fn shape(&self, held_directory: Option<Zxid>) -> Shape {
-        let stays = held_directory == Some(self.stat.czxid);
-        if stays || self.is_parent() || self.null_data == Some(true) {
-            Shape::Directory
-        } else if Metadata::of(&self.acl).is_link() {
-            Shape::Link
-        } else {
-            Shape::File
+        match FileKind::of(&self.stat, &self.acl, self.null_data == Some(true)) {
+            _ if held_directory == Some(self.stat.czxid) => Shape::Directory,
+            FileKind::Directory => Shape::Directory,
+            FileKind::Link => Shape::Link,
+            FileKind::File => Shape::File,
         }
     }
 }

@@ -8,16 +8,51 @@
 //! that admits only the owner removes all other identities. Below an access rule, modes do not
 //! change the ACL.
 
-use znodefs::wire::role::{self, Role, rule};
-use znodefs::{Acl, Permissions};
+use crate::tls::{self, ClientTls};
+use crate::wire::role::{self, Role, rule};
+use crate::{Acl, Credential, Permissions};
 
 /// The permissions of the `w` bit, except the owner's right to change the ACL.
 const WRITE: Permissions =
     Permissions(Permissions::WRITE.0 | Permissions::CREATE.0 | Permissions::DELETE.0);
 
+/// A flag in the stored mode: the ACL grants `world:anyone` less than the mode says, because the
+/// parent directory does. The mode's bits for others then apply only to the users of mounts, like
+/// those for the group.
+pub const CONFINED: u32 = 0o1000000;
+
+/// Returns a client's ACL identities as (scheme, ID). A certificate with a role makes its subject
+/// the owner of new znodes, as a credential does.
+pub fn identities(credentials: &[Credential], tls: Option<&ClientTls>) -> Vec<(String, String)> {
+    let mut identities: Vec<_> = credentials.iter().map(Credential::identity).collect();
+    if let Some(tls) = tls
+        && let Some(certificate) = tls.certificates().first()
+        && let Some(role) = tls::role_of(certificate)
+    {
+        identities.extend(tls.subject().map(|subject| ("x509".into(), subject)));
+        identities.push((role::SCHEME.into(), role.name().into()));
+        for group in tls::groups_of(certificate) {
+            identities.push((rule::GROUP_SCHEME.into(), group.as_str().into()));
+        }
+    }
+    identities
+}
+
+/// Returns the permission bits of a stored mode, adapted to the znode's current type: a file may
+/// have become a directory, which readers may also search, and directories have the file `@data`.
+fn stored_permissions(mode: u32, is_directory: bool) -> u16 {
+    let permissions = (mode & 0o7777) as u16;
+    let was_directory = mode & libc::S_IFMT == libc::S_IFDIR;
+    match (was_directory, is_directory) {
+        (false, true) => permissions | (permissions & 0o444) >> 2,
+        (true, false) => permissions & 0o666,
+        _ => permissions,
+    }
+}
+
 /// The permissions that an ACL grants to the mount's identities, and to `world:anyone`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Rights {
+pub struct Rights {
     /// Permissions of the mount's identities.
     pub owner: Permissions,
     /// Permissions of `world:anyone`.
@@ -26,7 +61,7 @@ pub(crate) struct Rights {
 
 /// The authenticated identities of a session.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ProvedIdentities {
+pub struct ProvedIdentities {
     /// Scheme and ID, as in an ACL entry.
     proved: Vec<(String, String)>,
     /// The subject of the mount's certificate. Hosts have different ones, so it owns no new znodes.
@@ -39,7 +74,7 @@ pub(crate) struct ProvedIdentities {
 
 impl ProvedIdentities {
     /// Creates a list of identities with scheme and ID.
-    pub(crate) fn new(mut proved: Vec<(String, String)>) -> ProvedIdentities {
+    pub fn new(mut proved: Vec<(String, String)>) -> ProvedIdentities {
         let named = proved.extract_if(.., |(scheme, _)| scheme == role::SCHEME).last();
         let role = named.and_then(|(_, name)| Role::from_name(&name));
         let groups = proved.extract_if(.., |(scheme, _)| scheme == rule::GROUP_SCHEME);
@@ -47,12 +82,13 @@ impl ProvedIdentities {
         ProvedIdentities { proved, certified: None, role, groups }
     }
 
-    pub(crate) fn with_certificate(self, subject: Option<String>) -> ProvedIdentities {
+    /// Adds the subject of the certificate.
+    pub fn with_certificate(self, subject: Option<String>) -> ProvedIdentities {
         ProvedIdentities { certified: subject, ..self }
     }
 
     /// Returns whether the mount has no credentials.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.proved.is_empty()
     }
 
@@ -62,7 +98,7 @@ impl ProvedIdentities {
     }
 
     /// Returns whether the mount has a role, and an ACL admits only its host.
-    pub(crate) fn is_private(&self, acl: &[Acl]) -> bool {
+    pub fn is_private(&self, acl: &[Acl]) -> bool {
         self.role.is_some()
             && !acl.is_empty()
             && acl.iter().all(|entry| entry.permissions.0 == 0 || self.is_ours(entry))
@@ -82,7 +118,7 @@ impl ProvedIdentities {
     }
 
     /// Returns the permissions that an ACL grants to the mount's identities, and to `world:anyone`.
-    pub(crate) fn rights(&self, acl: &[Acl]) -> Rights {
+    pub fn rights(&self, acl: &[Acl]) -> Rights {
         let all_of = |entries: &mut dyn Iterator<Item = &Acl>| {
             entries.fold(Permissions::default(), |all, acl| all.union(acl.permissions))
         };
@@ -98,20 +134,40 @@ impl ProvedIdentities {
 
     /// Returns the permission bits that an ACL allows the users of this mount. An access rule
     /// admits whole hosts, so below one all users get the owner's bits.
-    pub(crate) fn mode(&self, acl: &[Acl], is_directory: bool) -> u16 {
+    fn mode(&self, acl: &[Acl], is_directory: bool) -> u16 {
         let rights = self.rights(acl);
         let other = if rule::is_ruled(acl) { rights.owner } else { rights.other };
         Rights { other, ..rights }.mode(is_directory)
     }
 
-    pub(crate) fn has_role(&self) -> bool {
+    /// Returns the permission bits to show for a znode: those of its `stored` mode, or else those
+    /// of its ACL without `default_umask`.
+    pub fn permissions(
+        &self,
+        acl: &[Acl],
+        stored: Option<u32>,
+        is_directory: bool,
+        default_umask: u16,
+    ) -> u16 {
+        let allowed = self.mode(acl, is_directory);
+        let Some(stored) = stored else { return allowed & !default_umask };
+        // The ACL may have been restricted since the mode was stored. The group uses this mount
+        // like the owner, and ACLs have no permissions for executing and searching.
+        let class = |bits: u16| bits & 6 | 1;
+        let owner = class(allowed >> 6);
+        let other = if stored & CONFINED != 0 { owner } else { class(allowed) };
+        stored_permissions(stored, is_directory) & (0o7000 | owner << 6 | owner << 3 | other)
+    }
+
+    /// Returns whether the mount's certificate has a role.
+    pub fn has_role(&self) -> bool {
         self.role.is_some()
     }
 
     /// Returns the ACL for a new znode with these permission bits in a directory, whose other
     /// identities it inherits. Without identities it is open to everyone, as with other clients,
     /// unless the directory is closed to them. Neither ACL contains metadata.
-    pub(crate) fn acl_of_new(&self, directory: &[Acl], mode: u32) -> Vec<Acl> {
+    pub fn acl_of_new(&self, directory: &[Acl], mode: u32) -> Vec<Acl> {
         if rule::is_ruled(directory) {
             return directory.to_vec();
         }
@@ -152,7 +208,7 @@ impl ProvedIdentities {
     /// Returns the new ACL of a znode that is renamed into a directory which is not world-readable:
     /// identities that may not read the directory are removed. `None` keeps the ACL. `directory` is
     /// empty if its ACL is unknown.
-    pub(crate) fn moved_into(&self, directory: &[Acl], acl: &[Acl]) -> Option<Vec<Acl>> {
+    pub fn moved_into(&self, directory: &[Acl], acl: &[Acl]) -> Option<Vec<Acl>> {
         let is_public = |acl| self.rights(acl).other.intersects(Permissions::READ);
         let may_read = |one: &Acl| {
             let mut same = directory.iter().filter(|entry| names(entry, &one.scheme, &one.id));
@@ -173,7 +229,7 @@ impl ProvedIdentities {
     }
 
     /// Limits the permissions of `world:anyone` in an ACL to those that the directory grants it.
-    pub(crate) fn confined(&self, acl: &[Acl], directory: &[Acl]) -> Vec<Acl> {
+    pub fn confined(&self, acl: &[Acl], directory: &[Acl]) -> Vec<Acl> {
         let granted = self.rights(directory).other;
         let confine = |acl: &Acl| match acl.scheme.as_str() {
             "world" => Some(Acl::world(Permissions(acl.permissions.0 & granted.0)))
@@ -189,7 +245,7 @@ impl ProvedIdentities {
 
     /// Adds permissions for the mount's identity to an ACL, or returns `None` if the ACL has no
     /// entry for that identity.
-    pub(crate) fn with_own(&self, acl: &[Acl], more: Permissions) -> Option<Vec<Acl>> {
+    pub fn with_own(&self, acl: &[Acl], more: Permissions) -> Option<Vec<Acl>> {
         let mut acl = acl.to_vec();
         let own = acl.iter_mut().find(|acl| self.is_ours(acl))?;
         own.permissions = own.permissions.union(more);
@@ -198,7 +254,7 @@ impl ProvedIdentities {
 
     /// Returns the ACL after a chmod, which changes the entries of the mount's identities and of
     /// everyone. Returns `None` without identities or changes.
-    pub(crate) fn with_mode(&self, acl: &[Acl], mode: u32) -> Option<Vec<Acl>> {
+    pub fn with_mode(&self, acl: &[Acl], mode: u32) -> Option<Vec<Acl>> {
         if rule::is_ruled(acl) {
             return None;
         }
@@ -254,7 +310,7 @@ fn names(entry: &Acl, scheme: &str, id: &str) -> bool {
 
 /// Returns whether a server has hidden the hash of an entry, as from clients that may not change the
 /// ACL. Nobody could authenticate for a copy of it.
-pub(crate) fn is_masked(acl: &Acl) -> bool {
+pub fn is_masked(acl: &Acl) -> bool {
     acl.scheme == "digest" && acl.id.ends_with(":x") && acl.permissions.0 != 0
 }
 
@@ -272,7 +328,7 @@ fn with_bits(permissions: Permissions, bits: u32) -> Permissions {
 
 impl Rights {
     /// Returns the permission bits. Files are not executable; readers of a directory may search it.
-    pub(crate) fn mode(self, directory: bool) -> u16 {
+    pub fn mode(self, directory: bool) -> u16 {
         let class = |permissions: Permissions| -> u16 {
             let read = permissions.intersects(Permissions::READ);
             let write = if directory {
@@ -322,6 +378,13 @@ mod tests {
         assert_eq!(ProvedIdentities::default().rights(&acl("ip:10.0.0.0/8:rw")).mode(false), 0o600);
         let root = ProvedIdentities::new(vec![("super".into(), "".into())]);
         assert_eq!(root.rights(&acl("digest:bob:x=:r")).mode(false), 0o600);
+    }
+
+    #[test]
+    fn a_file_that_became_a_directory_can_be_searched() {
+        assert_eq!(stored_permissions(libc::S_IFREG | 0o640, false), 0o640);
+        assert_eq!(stored_permissions(libc::S_IFREG | 0o640, true), 0o750);
+        assert_eq!(stored_permissions(libc::S_IFDIR | 0o750, false), 0o640);
     }
 
     #[test]
