@@ -231,6 +231,9 @@ impl ConnectionDriver {
                 }
                 self.search = None;
                 self.disconnected(&reason);
+                if let Some(address) = self.handler.server.filter(|_| self.session.is_probing()) {
+                    dialer.start_with(&self.name, address);
+                }
             }
         }
         let error = self.session.final_error().cloned().unwrap_or(Error::Closed);

@@ -122,6 +122,9 @@ pub(super) struct ClientSession<T> {
     is_global: bool,
     /// The server in use has no quorum.
     is_read_only: bool,
+    /// The next or current handshake asks for a new session, in case its server is read-only. The
+    /// present session is given up only if it is.
+    is_probing: bool,
     /// No write of an earlier connection can still take effect.
     is_settled: bool,
     /// The newest transaction in any reply.
@@ -170,6 +173,7 @@ impl<T> ClientSession<T> {
             password: None,
             is_global: false,
             is_read_only: false,
+            is_probing: false,
             is_settled: true,
             last_zxid: Zxid::ZERO,
             last_event_zxid: Zxid::ZERO,
@@ -224,7 +228,13 @@ impl<T> ClientSession<T> {
 
     /// Returns whether the next connection resumes a session.
     pub(crate) fn has_session(&self) -> bool {
-        self.session_id != SessionId(0)
+        self.session_id != SessionId(0) && !self.is_probing
+    }
+
+    /// Returns whether the next connection should go to the server that has just refused the
+    /// session, to ask it for a read-only one.
+    pub(crate) fn is_probing(&self) -> bool {
+        self.is_probing
     }
 
     pub(crate) fn is_read_only(&self) -> bool {
@@ -253,12 +263,13 @@ impl<T> ClientSession<T> {
     /// Sends the connect request on a new connection. The server must answer within `timeout`.
     pub(crate) fn connection_opened(&mut self, now: Duration, timeout: Duration) {
         self.phase = SessionPhase::Handshaking { started: now, timeout };
+        let password = self.password.clone().filter(|_| !self.is_probing);
         let request = ConnectRequest {
             protocol_version: 0,
             last_zxid_seen: self.last_zxid.max(self.last_event_zxid),
             timeout_ms: i32::try_from(self.config.session_timeout.as_millis()).unwrap_or(i32::MAX),
-            session_id: self.session_id,
-            password: Some(self.password.clone().unwrap_or(Bytes::from_static(&[0; 16]))),
+            session_id: if self.is_probing { SessionId(0) } else { self.session_id },
+            password: Some(password.unwrap_or(Bytes::from_static(&[0; 16]))),
             read_only: Some(self.config.read_only),
         };
         let mut out = BytesMut::new();
@@ -397,6 +408,14 @@ impl<T> ClientSession<T> {
         if read_only && !self.config.read_only {
             return Err("server is read-only: no quorum".into());
         }
+        if self.is_probing {
+            if !read_only {
+                // The new session has nothing in it, and expires by itself.
+                return Err("the server has a quorum again".into());
+            }
+            self.is_probing = false;
+            self.forget_session(handler);
+        }
         self.session_id = response.session_id;
         self.password = Some(response.password);
         self.is_global |= !read_only;
@@ -486,12 +505,8 @@ impl<T> ClientSession<T> {
             self.end(Error::SessionExpired, SessionState::Expired, handler);
             return Err("session expired".into());
         }
-        self.session_id = SessionId(0);
-        self.password = None;
-        self.is_global = false;
-        self.watches.clear_one_shot();
         self.phase = SessionPhase::Disconnected;
-        handler.deliver(Delivery::State(SessionState::Expired));
+        self.forget_session(handler);
         // Writes may depend on the old session, reads do not.
         for request in std::mem::take(&mut self.unsent) {
             if request.is_retryable() {
@@ -541,6 +556,7 @@ impl<T> ClientSession<T> {
             return;
         }
         let was_attached = self.is_attached();
+        let was_refused = matches!(self.phase, SessionPhase::Handshaking { .. });
         self.phase = SessionPhase::Disconnected;
         if !self.is_global {
             self.session_id = SessionId(0);
@@ -557,17 +573,17 @@ impl<T> ClientSession<T> {
             self.requeue_in_flight(reason, handler);
         }
         self.fail_unsent_after_timeout(now, handler);
-        self.abandon_global_session(now, handler);
+        self.is_probing = was_refused && !self.is_probing && self.may_replace_session(now);
     }
 
-    /// Gives up the session after its timeout without a connection, if the client accepts read-only
-    /// servers and renews sessions: a read-only server accepts only new sessions.
-    fn abandon_global_session(&mut self, now: Duration, handler: &mut impl SessionHandler<T>) {
+    /// Returns whether a read-only server, which accepts only new sessions, may replace the session:
+    /// the client accepts such servers, renews sessions, and has had no connection for the timeout.
+    fn may_replace_session(&self, now: Duration) -> bool {
         let is_timed_out = now.saturating_sub(self.disconnected_since) >= self.timeout;
-        let may_replace = self.config.read_only && self.config.renew_session;
-        if !(is_timed_out && may_replace && self.is_global) || self.final_error().is_some() {
-            return;
-        }
+        is_timed_out && self.config.read_only && self.config.renew_session && self.is_global
+    }
+
+    fn forget_session(&mut self, handler: &mut impl SessionHandler<T>) {
         self.session_id = SessionId(0);
         self.password = None;
         self.is_global = false;

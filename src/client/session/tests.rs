@@ -480,7 +480,7 @@ fn events_and_replies_are_delivered_in_order() {
 }
 
 #[test]
-fn a_read_only_client_abandons_its_session_after_the_timeout() {
+fn a_client_abandons_its_session_only_for_one_of_a_read_only_server() {
     let mut client = Harness::new(|config| {
         config.renew_session = true;
         config.read_only = true;
@@ -496,12 +496,20 @@ fn a_read_only_client_abandons_its_session_after_the_timeout() {
     client.lose_connection();
     assert!(client.stream().is_empty());
     client.now += SECOND;
+    for expected in [0xabc, 0, 0xabc] {
+        assert_eq!(client.greet().session_id, SessionId(expected));
+        client.lose_connection();
+    }
     client.greet();
+    assert!(client.accept(false).unwrap_err().contains("quorum again"));
     client.lose_connection();
-    assert_eq!(client.stream(), ["Expired"]);
+    assert_eq!(client.greet().session_id, SessionId(0xabc));
+    client.lose_connection();
+    assert!(client.stream().is_empty());
     let greeting = client.greet();
     assert_eq!((greeting.session_id, greeting.last_zxid_seen), (SessionId(0), Zxid(5)));
     client.accept(true).unwrap();
+    assert_eq!(client.stream(), ["Expired", "attached 0xabc 6s", "Connected"]);
     assert!(client.session.is_read_only());
     assert_eq!(client.sent(), [r#"-8 setWatches2 0x5 [] [] [] ["/tree"]"#]);
     // Other servers do not know a session of a read-only server.
