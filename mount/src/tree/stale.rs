@@ -296,7 +296,8 @@ impl Tree {
                 let mut due = known.take_due(WINDOW.get());
                 let is_idle = due.is_empty();
                 due.retain(|(read, path)| {
-                    *read != Read::Data || downloads.allow(path, known.length(path), now)
+                    *read != Read::Data
+                        || downloads.allow(path, known.payer(path), known.length(path), now)
                 });
                 (is_idle, due)
             };

@@ -2,12 +2,12 @@
 
 use std::fs;
 use std::process::Command;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use znodefs::CreateMode;
 use znodefs_tests::{
     DebianZooKeeper, Directory, Ensemble, Mount, Process, Proxy, Server, Shell, WireClient, Znoded,
-    binary, wait_until,
+    binary, wait_for, wait_until,
 };
 
 use crate::{LIMIT, statistic};
@@ -41,8 +41,8 @@ fn wait_until_refreshed(mount: &Mount) {
 
 /// Waits until requests fail at once, since the session timeout has passed.
 #[track_caller]
-fn wait_for_expiry(mount: &Mount) {
-    wait_for_status(mount, "state", "lost");
+fn wait_for_timeout(mount: &Mount) {
+    mount.sh("sync -d .").fails(TIMED_OUT);
 }
 
 #[allow(clippy::disallowed_methods, reason = "compares with the times in a status file")]
@@ -69,7 +69,7 @@ fn what_was_read_stays_readable_while_a_lone_server_is_down() {
     assert!((before..=now()).contains(&times[0]) && times[1] == times[0] + 3600, "{text}");
     assert_eq!(here.sh(READ).ok(), read);
 
-    wait_for_expiry(&here);
+    wait_for_timeout(&here);
     assert_eq!(here.sh(READ).ok(), read);
     assert_eq!(here.sh("cat own/f").ok(), "mine\n");
     for refused in [
@@ -150,6 +150,57 @@ fn the_last_known_state_follows_changes_and_differences_become_events_on_zookeep
     follow_changes(&DebianZooKeeper::start());
 }
 
+#[test]
+fn a_directory_whose_files_were_all_read_stays_complete() {
+    const READ_ALL: &str = "grep --recursive '' rules empty | sort";
+    let server = Znoded::start();
+    let (here, there, proxy) = behind_proxy(&server, "stale=1h,timeout=4");
+    there.sh("mkdir rules empty part; for f in {rules,part}/{a,b}; do echo 1 > $f; done").ok();
+    wait_until_refreshed(&here);
+    here.sh(&format!("{READ_ALL}; ls part; cat part/a")).ok();
+    there.sh("echo 2 | tee rules/c empty/c part/c; echo 3 > new; mv new rules/d").ok();
+    there.sh("mkdir rules/more; echo 4 > rules/more/e").ok();
+    cut(&proxy, &here);
+    assert_eq!(here.sh(READ_ALL).ok(), there.sh(READ_ALL).ok());
+    here.sh("cat part/c").fails(TIMED_OUT);
+
+    there.sh("echo 5 | tee rules/missed rules/more/missed").ok();
+    proxy.mend();
+    wait_for_status(&here, "state", "connected");
+    cut(&proxy, &here);
+    assert_eq!(here.sh(READ_ALL).ok(), there.sh(READ_ALL).ok());
+}
+
+#[test]
+fn large_new_files_share_the_rate_limit_of_their_directory() {
+    let server = Znoded::start();
+    let (here, there, _proxy) = behind_proxy(&server, "stale=1h");
+    wait_until_refreshed(&here);
+    here.sh("ls app/empty").ok();
+    there.sh("for n in $(seq 10); do head --bytes=500000 /dev/zero > app/empty/$n; done").ok();
+    wait_until_refreshed(&here);
+    let bytes = statistic(&here, "stale_bytes");
+    assert!((500_000..2_500_000).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn a_session_and_its_locks_outlast_an_outage_without_a_read_only_server() {
+    let mut ensemble = Ensemble::start(3, 0);
+    let here = Mount::of(&ensemble.address(1), &["-o", "stale=1h,timeout=6"]);
+    here.sh("mkdir lock@eph").ok();
+    let session = status(&here, "session");
+    ensemble.kill_at_once(&[2, 3]);
+    wait_for_status(&here, "stale", "source memory");
+    wait_for_timeout(&here);
+    // The mount tries its server several times meanwhile.
+    let is_lost = || (status(&here, "state") != "suspended\n").then_some(());
+    assert_eq!(wait_for(Duration::from_secs(3), is_lost), None);
+    [2, 3].into_iter().for_each(|id| ensemble.start_member(id));
+    wait_for_status(&here, "state", "connected");
+    assert_eq!(status(&here, "session"), session);
+    here.sh("rmdir lock").ok();
+}
+
 const HOLD: &str = "mkdir locks services; mkdir locks/a@eph locks/b@eph,container; \
                     echo up > services/web@eph; echo kept > services/plain";
 const OF_HOLDERS: [&str; 5] =
@@ -223,7 +274,7 @@ fn what_was_read_stays_readable_without_a_quorum() {
     let (here, read, mut ensemble) = lose_quorum("");
     wait_for_status(&here, "stale", "source memory");
     assert_eq!(here.sh(READ).ok(), read);
-    wait_for_expiry(&here);
+    wait_for_timeout(&here);
     assert_eq!(here.sh(READ).ok(), read);
     regain_quorum(&here, &mut ensemble);
 }

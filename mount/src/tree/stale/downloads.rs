@@ -21,14 +21,21 @@ pub(super) struct Downloads {
 }
 
 impl Downloads {
-    /// Returns whether a value of about this length may be fetched now.
-    pub(super) fn allow(&mut self, znode: &Arc<str>, length: usize, now: Duration) -> bool {
+    /// Returns whether a value of about this length may be fetched now, within the rate limit of
+    /// the znode `payer`.
+    pub(super) fn allow(
+        &mut self,
+        znode: &Arc<str>,
+        payer: &str,
+        length: usize,
+        now: Duration,
+    ) -> bool {
         let cost = Duration::from_secs(length as u64 / RATE);
         if cost.is_zero() {
             return true;
         }
         self.paid_at.retain(|_, paid_at| *paid_at > now);
-        let paid_at = self.paid_at.entry(znode.clone()).or_insert(now);
+        let paid_at = self.paid_at.entry(payer.into()).or_insert(now);
         if *paid_at > now + BURST {
             self.postponed.insert(znode.clone(), *paid_at - BURST);
             return false;
@@ -55,11 +62,11 @@ mod tests {
     fn a_large_value_that_keeps_changing_is_fetched_rarely_and_once_more_at_the_end() {
         let (mut downloads, log) = (Downloads::default(), Arc::from("/log"));
         let times = (0..1200).map(|half| Duration::from_millis(500 * half));
-        let fetched = times.filter(|now| downloads.allow(&log, 500_000, *now)).count();
+        let fetched = times.filter(|now| downloads.allow(&log, "/log", 500_000, *now)).count();
         assert!((20..=23).contains(&fetched), "{fetched} times in ten minutes");
         let time = downloads.next_time().unwrap();
         assert_eq!(downloads.take_postponed(time), [Arc::from("/log")]);
-        assert!(downloads.allow(&log, 500_000, time) && downloads.next_time().is_none());
-        assert!((0..1000).all(|_| downloads.allow(&log, 1000, time)));
+        assert!(downloads.allow(&log, "/log", 500_000, time) && downloads.next_time().is_none());
+        assert!((0..1000).all(|_| downloads.allow(&log, "/log", 1000, time)));
     }
 }

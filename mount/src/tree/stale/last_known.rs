@@ -5,6 +5,7 @@
 //! therefore take effect with the next reply, which also proves that all events of a transaction
 //! have arrived. A znode that has changed is not answered until it has been read again.
 
+mod completeness;
 #[cfg(test)]
 mod tests;
 mod znode;
@@ -23,6 +24,7 @@ use crate::formats::Convert;
 use crate::formats::v1::SavedEntries;
 use crate::metadata::permission::ProvedIdentities;
 use crate::options::limit::Limit;
+use completeness::Completeness;
 use znode::Found;
 pub(super) use znode::stat_of;
 use znode::{Entry, Parts};
@@ -86,6 +88,7 @@ pub(super) struct LastKnown {
     sent: VecDeque<Sent>,
     /// The events since the last reply.
     events: Vec<(EventType, Box<str>, Option<Zxid>)>,
+    completeness: Completeness,
     identities: ProvedIdentities,
     is_connected: bool,
 }
@@ -101,6 +104,7 @@ impl LastKnown {
             due: LruCache::unbounded(),
             sent: VecDeque::new(),
             events: Vec::new(),
+            completeness: Completeness::default(),
             identities,
             is_connected: false,
         }
@@ -135,6 +139,10 @@ impl LastKnown {
         self.events.clear();
         self.due.clear();
         if is_connected {
+            // New listings will replace the names that programs have seen.
+            for (directory, _) in self.entries.iter().filter(|(_, entry)| entry.wanted.children) {
+                self.completeness.check(directory, &self.entries);
+            }
             for (path, entry) in self.entries.iter_mut() {
                 entry.is_confirmed = false;
                 self.due.put(path.clone(), Parts::default());
@@ -157,6 +165,9 @@ impl LastKnown {
             return;
         }
         self.add(znode, Parts::of(read));
+        if read == Read::Data {
+            self.completeness.note_fetched(znode);
+        }
         // Path resolution needs all ancestors, so touch them to have them evicted last.
         for directory in ancestry(znode).skip(1) {
             if self.entries.get(directory).is_none() {
@@ -201,7 +212,9 @@ impl LastKnown {
         let parent = parent.and_then(|parent| Some((parent, self.entries.peek(parent)?.wanted)));
         let is_new = kind == EventType::NodeCreated;
         // Cache the new child of a listed directory too: READDIR needs the type of each entry.
-        if is_new && parent.is_some_and(|(_, wanted)| wanted.children) {
+        if let Some((parent, _)) = parent.filter(|(_, wanted)| is_new && wanted.children) {
+            self.completeness.check(parent, &self.entries);
+            self.completeness.add_child(znode);
             self.add(znode, Parts::default());
         }
         match (self.entries.peek(znode).map(|entry| entry.wanted), parent) {
@@ -261,17 +274,30 @@ impl LastKnown {
             Err(ErrorCode::NoNode) => self.update(znode, |entry| entry.set(Found::Absent)),
             _ => return false,
         }
+        self.want_if_new(znode);
         if let Ok(Response::Children { names, .. }) = result
             && self.entries.peek(znode).is_some_and(|entry| entry.wanted.children)
         {
             for child in names.iter().map(|name| path::join(znode, name)) {
                 if !self.entries.contains(&*child) {
                     self.add(&child, Parts::default());
-                    self.request(&child, Parts::default());
                 }
+                if self.entries.peek(&*child).is_some_and(|it| it.wanted == Parts::default()) {
+                    self.completeness.add_child(&child);
+                    self.want_if_new(&child);
+                }
+                self.request(&child, Parts::default());
             }
         }
         true
+    }
+
+    /// Keeps the contents of a new entry in a complete directory, once its type and length are
+    /// known.
+    fn want_if_new(&mut self, znode: &str) {
+        if let Some(entry) = self.entries.peek_mut(znode) {
+            entry.wanted = entry.wanted.union(self.completeness.wanted(znode, entry));
+        }
     }
 
     fn apply_events(&mut self) {
@@ -310,6 +336,12 @@ impl LastKnown {
     /// Returns the last known length of a znode's value.
     pub(super) fn length(&self, znode: &str) -> usize {
         self.entries.peek(znode).map_or(0, Entry::length)
+    }
+
+    /// Returns the znode whose rate limit pays for a value: its directory for the first download of
+    /// a new file, since each new name would otherwise have an allowance of its own.
+    pub(super) fn payer<'a>(&self, znode: &'a str) -> &'a str {
+        path::parent(znode).filter(|_| self.completeness.is_new(znode)).unwrap_or(znode)
     }
 
     /// Schedules reads of a cached znode's ACL, data or children: those in `forced`, and those that
@@ -362,7 +394,9 @@ impl LastKnown {
     }
 
     fn remove(&mut self, znode: &str) {
-        self.size -= self.entries.pop(znode).map_or(0, |entry| entry.cost(znode));
+        let Some(entry) = self.entries.pop(znode) else { return };
+        self.size -= entry.cost(znode);
+        self.completeness.forget(znode, &entry);
         self.absent.pop(znode);
         self.absent_paths.remove(znode);
         self.due.pop(znode);

@@ -215,3 +215,30 @@ fn a_postponed_download_is_made_later() {
     rig.refresh();
     assert_eq!(rig.recall(Read::Data, "/d/a"), "2");
 }
+
+#[test]
+fn a_directory_whose_files_were_all_read_gets_its_new_files() {
+    let mut rig = with_files_read();
+    rig.read(Read::Children, "/d");
+    rig.write("/d/c", Some("by an event"));
+    rig.refresh();
+    rig.known.set_connected(false);
+    rig.write("/d/d", Some("in an outage"));
+    rig.known.set_connected(true);
+    rig.refresh();
+    assert_eq!(rig.recall(Read::Data, "/d/c"), "by an event");
+    assert_eq!(rig.recall(Read::Data, "/d/d"), "in an outage");
+}
+
+#[test]
+fn a_directory_with_an_unread_file_gets_no_values() {
+    let mut rig = with_files_read();
+    rig.write("/d/unread", Some("1"));
+    rig.read(Read::Children, "/d");
+    rig.write("/d/z", Some("1"));
+    assert!(rig.refresh().iter().all(|(read, _)| *read != Read::Data));
+    ["/d/unread", "/d/z"].into_iter().for_each(|znode| rig.read(Read::Data, znode));
+    rig.write("/d/new", Some("2"));
+    rig.refresh();
+    assert_eq!(rig.recall(Read::Data, "/d/new"), "2");
+}

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use znodefs::file_view::is_parent;
 use znodefs::recipe::lock_directory::{HOLDER, is_marked, may_be_lock_directory};
 use znodefs::wire::Response;
 use znodefs::{Acl, ErrorCode, SessionId, Stat, Zxid};
@@ -124,6 +125,29 @@ impl Entry {
     pub(super) fn length(&self) -> usize {
         let Found::Present(known) = &self.found else { return 0 };
         known.stat.data_length.max(0) as usize
+    }
+
+    /// Returns what a program reads to get the contents: the data of a file or link, or the
+    /// children of a directory. Nothing for znodes that are never served; `None` if unknown.
+    pub(super) fn contents(&self) -> Option<Parts> {
+        let known = match &self.found {
+            Found::Unknown => return None,
+            Found::Present(known) if !is_ephemeral(&known.stat) => known,
+            _ => return Some(Parts::default()),
+        };
+        let is_directory = is_parent(&known.stat) || known.data == Some(None);
+        Some(Parts::of(if is_directory { Read::Children } else { Read::Data }))
+    }
+
+    /// Returns whether the data is cached.
+    pub(super) fn has_data(&self) -> bool {
+        matches!(&self.found, Found::Present(known) if known.data.is_some())
+    }
+
+    /// Returns the cached names of the children.
+    pub(super) fn names(&self) -> Option<&BTreeSet<Box<str>>> {
+        let Found::Present(known) = &self.found else { return None };
+        known.children.as_ref().map(|children| &children.names)
     }
 
     pub(super) fn may_be_directory(&self) -> bool {
