@@ -5,6 +5,7 @@ pub mod child;
 pub mod held_lock;
 mod lease;
 mod process_tree;
+pub mod rerun;
 pub mod signals;
 mod terminal;
 mod watchdog;

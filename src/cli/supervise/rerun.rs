@@ -1,0 +1,81 @@
+//! Runs a command after each burst of changes, one run at a time: the option `--exec`.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+
+use super::child::{ChildCommand, CommandLine};
+use super::signals::Signals;
+use super::sleep_until;
+use crate::cli::failure::{Failure, print_message};
+use crate::cli::watch::change_batch::ChangeBatch;
+
+pub struct Rerun<'a> {
+    command: &'a [OsString],
+    debounce: Duration,
+    /// The watched znode.
+    path: &'a str,
+    environment: Vec<(&'static str, String)>,
+    /// The changes for the next run.
+    pub changes: ChangeBatch,
+    child: Option<ChildCommand>,
+}
+
+pub enum RunEvent {
+    /// The command has started with all changes so far.
+    Started,
+    /// A failure of the command is reported already.
+    Exited { is_success: bool },
+    /// This process must end. No command is running.
+    Terminated(Signal),
+}
+
+impl<'a> Rerun<'a> {
+    pub fn new(
+        command: &'a [OsString],
+        debounce: Duration,
+        path: &'a str,
+        mut environment: Vec<(&'static str, String)>,
+    ) -> Rerun<'a> {
+        environment.push(("ZNODE_WATCH_PATH", path.into()));
+        Rerun { command, debounce, path, environment, changes: ChangeBatch::default(), child: None }
+    }
+
+    /// Returns whether no run is in progress or due.
+    pub fn is_idle(&self) -> bool {
+        self.child.is_none() && self.changes.due(self.debounce).is_none()
+    }
+
+    /// Waits for the running command to exit or, if none is running, starts the next run when it is
+    /// due. Cancel-safe.
+    pub async fn next(&mut self, signals: &mut Signals) -> Result<RunEvent, Failure> {
+        let Some(child) = &mut self.child else {
+            return tokio::select! {
+                () = sleep_until(self.changes.due(self.debounce)) => self.start(),
+                signal = signals.next_terminating() => Ok(RunEvent::Terminated(signal)),
+            };
+        };
+        let code = child.wait(signals, true).await.map(|exit| exit.code());
+        let signal = self.child.take().and_then(|child| child.termination_signal());
+        let (path, program) = (self.path, self.command[0].to_string_lossy());
+        match &code {
+            Ok(0) => {}
+            Ok(code) => {
+                print_message(&format!("{path}: '{program}' failed with exit status {code}"))
+            }
+            Err(error) => print_message(&format!("{path}: cannot wait for '{program}': {error}")),
+        }
+        let is_success = matches!(code, Ok(0));
+        Ok(signal.map_or(RunEvent::Exited { is_success }, RunEvent::Terminated))
+    }
+
+    fn start(&mut self) -> Result<RunEvent, Failure> {
+        let mut environment = self.environment.clone();
+        environment.extend(std::mem::take(&mut self.changes).environment());
+        let line =
+            CommandLine { command: self.command, environment, death_signal: Signal::SIGTERM };
+        self.child = Some(ChildCommand::start(&line)?);
+        Ok(RunEvent::Started)
+    }
+}
