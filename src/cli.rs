@@ -3,7 +3,8 @@
 //! [`commands`] has one file for each command. The rest is what they share: the session
 //! ([`connector`]), child processes ([`supervise`]), streams of changes ([`watch`]), work on whole
 //! subtrees ([`tree`]), [`output`] and errors ([`failure`]). `web` is the console in the browser,
-//! [`demo`] an ensemble with mounts on one machine, and [`setup`] the files of a closed ensemble.
+//! [`demo`] an ensemble with mounts on one machine, [`mirror`] a subtree on a local disk, and
+//! [`setup`] the files of a closed ensemble.
 //! Nothing else imports a command.
 
 mod arguments;
@@ -13,6 +14,7 @@ mod connector;
 mod demo;
 mod ensemble_status;
 mod failure;
+mod mirror;
 mod output;
 mod setup;
 mod supervise;
@@ -89,6 +91,9 @@ fn parse_command_line<T: Into<OsString> + Clone>(
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
     cli.short_servers = short_servers(&matches);
     cli.znodes = znode_arguments(&matches);
+    if let Command::Mirror(mirror) = &mut cli.command {
+        mirror.note_timeouts(&matches);
+    }
     cli.accepts_missing = matches!(
         matches.subcommand_name(),
         Some(
@@ -100,6 +105,7 @@ fn parse_command_line<T: Into<OsString> + Clone>(
                 | "register"
                 | "wait"
                 | "watch"
+                | "mirror"
                 | "access"
         )
     );

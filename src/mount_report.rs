@@ -1,9 +1,14 @@
-//! The status that a mount publishes for `znode ensemble mounts`, as JSON in [its
-//! znode](crate::wire::report). No I/O.
+//! The status that a mount or a mirror publishes for `znode ensemble mounts`, as JSON in [its
+//! znode](crate::wire::report).
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::wire::report::LENGTH_MAX;
+use crate::client::{Client, Error, Operations, if_exists};
+use crate::wire::report::{LENGTH_MAX, path_of};
+use crate::wire::request::CreateRequest;
+use crate::wire::{Request, Response};
+use crate::{Acl, CreateMode, ErrorCode, Permissions, SessionId};
 
 /// The status of a mount. Its host supplies all fields, and nothing verifies them. Later releases
 /// may add fields.
@@ -15,6 +20,12 @@ pub struct MountReport {
     pub mountpoint: String,
     pub version: String,
     pub problems: Vec<String>,
+    /// The znode of which `znode mirror` keeps a copy in `mountpoint`; `None` for a mount.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror_of: Option<String>,
+    /// Whether a mirror's host is set up for a mount too, so that the mirror does not stand for it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub expects_mount: bool,
 }
 
 impl MountReport {
@@ -25,13 +36,43 @@ impl MountReport {
         loop {
             let encoded = serde_json::to_vec(&self).unwrap_or_default();
             let names = [&mut self.machine, &mut self.mountpoint, &mut self.version];
-            match self.problems.iter_mut().chain(names).max_by_key(|text| text.len()) {
+            let texts = self.problems.iter_mut().chain(names).chain(&mut self.mirror_of);
+            match texts.max_by_key(|text| text.len()) {
                 Some(text) if encoded.len() > LENGTH_MAX => {
                     text.truncate(text.floor_char_boundary(text.len() * 3 / 4));
                 }
                 _ => return encoded,
             }
         }
+    }
+
+    /// Writes the report into the znode of `session`, which must be the client's.
+    pub async fn store(self, client: &Client, session: SessionId) -> Result<(), Error> {
+        let send = |request: Request<'_>| client.submit_unfollowed(&request, true);
+        let (path, data) = (&path_of(session), Some(Bytes::from(self.encode())));
+        let create = |is_private| {
+            let permissions = Permissions::READ.union(Permissions::WRITE);
+            let own = Acl { permissions, scheme: "auth".into(), id: String::new() };
+            let acl = match is_private {
+                true => vec![own, Acl::world(Permissions::READ)],
+                false => vec![Acl::world(permissions)],
+            };
+            let mode = CreateMode::Ephemeral;
+            send(Request::Create(CreateRequest::new(path, data.clone(), acl, mode, 0)))
+        };
+        // The report may already exist, since a predecessor had the same session.
+        let found = if_exists(send(Request::GetData { path, watch: false }).await)?;
+        let written = match found.map(|reply| reply.response) {
+            Some(Response::Data { data: stored, .. }) if stored == data => return Ok(()),
+            Some(_) => send(Request::SetData { path, data: data.clone(), version: -1 }).await,
+            None => match create(client.has_identity()).await {
+                // The servers have not asked for our certificate, so the `auth` scheme is invalid.
+                // Fall back to an open ACL.
+                Err(error) if error.code() == Some(ErrorCode::InvalidAcl) => create(false).await,
+                created => created,
+            },
+        };
+        written.map(drop)
     }
 
     /// Decodes a report. Invalid data yields one whose only problem is "invalid report".
@@ -55,6 +96,8 @@ mod tests {
             mountpoint: "/\u{1}é".repeat(1000),
             version: "1.0.0".into(),
             problems: vec!["x".repeat(500); 40],
+            mirror_of: Some("/a".repeat(1000)),
+            expects_mount: true,
         };
         let decoded = MountReport::decode(&report.encode());
         assert_eq!((&*decoded.machine, decoded.problems.len()), ("web1", 16));

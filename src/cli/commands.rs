@@ -5,6 +5,7 @@ mod administration;
 mod bulk;
 mod coordination;
 mod demo;
+mod mirror;
 mod web;
 mod znodes;
 
@@ -21,6 +22,7 @@ pub enum Command {
     Bulk(bulk::Command),
     #[command(flatten)]
     Coordination(coordination::Command),
+    Mirror(mirror::MirrorCommand),
     #[command(flatten)]
     Administration(administration::Command),
     Web(web::WebCommand),
@@ -33,6 +35,7 @@ impl Command {
             Command::Znodes(command) => command.run(&given.load()?.connector()).await,
             Command::Bulk(command) => command.run(&given.load()?.connector()).await,
             Command::Coordination(command) => command.run(&given.load()?.connector()).await,
+            Command::Mirror(command) => command.run(given).await,
             Command::Administration(command) => command.run(given).await,
             Command::Web(command) => command.run(&given.load()?.connector()).await,
             Command::Demo(command) => command.run().await,

@@ -19,6 +19,7 @@ use super::output::shell_word;
 pub use four_letter_word::{accepts_tls, four_letter_word};
 
 /// The connection options of the command line and the environment.
+#[derive(Clone)]
 pub struct Given {
     pub servers: Option<ConnectString>,
     pub options: ConnectionArguments,
@@ -28,6 +29,11 @@ impl Given {
     /// Takes what is missing from this host's `client.conf`.
     pub fn load(self) -> Result<Settings, Failure> {
         self.with(ClientConfig::find()?)
+    }
+
+    /// Returns the servers that the command line or `client.conf` names now.
+    pub fn current_servers(&self) -> Option<ConnectString> {
+        ClientConfig::find().ok()?.apply(self.servers.clone(), &mut IdentityFiles::default())
     }
 
     /// Takes the identity only from this `client.conf`, and adds the given servers to its own:

@@ -6,6 +6,7 @@ mod events;
 mod failover;
 mod fleet;
 mod history;
+mod mirror;
 mod mount;
 mod sessions;
 mod subtrees;
@@ -22,6 +23,7 @@ fn main() -> Result<()> {
         "failover" => failover::run(),
         "fleet" => fleet::run(),
         "history" => history::run(),
+        "mirror" => mirror::run(),
         "mount" => mount::run(),
         "sessions" => sessions::run(),
         "subtrees" => subtrees::run(),

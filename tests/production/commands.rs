@@ -40,6 +40,7 @@ const STEPS: &[(&str, &str, &str)] = &[
     ("reader", "znode stat /app/a", "mzxid"),
     ("reader", "znode wait /app/a --value two && echo met", "met"),
     ("reader", "znode watch --initial /app/a | head -n 1", "present"),
+    ("reader", "znode mirror --once /app copy; cat copy/a", "two"),
     ("web1", "znode acl set /app/a role:writer:cdrwa; znode acl get /app/a", "role:writer:cdrwa"),
     ("web2", "znode acl grant /app/a role:reader:rw; znode acl /app/a", "role:reader:rw\n"),
     ("web2", "znode acl revoke /app/a role:reader:w; znode acl /app/a", "role:reader:r\n"),

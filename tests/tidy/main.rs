@@ -18,6 +18,10 @@ const FILE_LINES_MAX: usize = 800;
 /// run them. The crates `server/core` and `src/wire` have no dependencies for I/O, so this only
 /// looks for the standard library.
 const PURE: &[&str] = &[
+    "src/cli/mirror/entry.rs",
+    "src/cli/mirror/failures.rs",
+    "src/cli/mirror/plan",
+    "src/cli/mirror/plan.rs",
     "src/cli/supervise/lease.rs",
     "src/cli/watch/watched_tree.rs",
     "src/client/session",

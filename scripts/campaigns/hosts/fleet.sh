@@ -19,11 +19,11 @@ shows() { [[ $(on "$1" systemctl show --value --property StatusText "$2") = *"$3
 answers() { [ "$(curl --noproxy '*' --silent --max-time 5 --output /dev/null --write-out '%{http_code}' "http://$1/")" = "$2" ]; }
 holder() { cat "$share/holder"; }
 
-# Prints a script that writes the files of the guide's page, and runs its commands.
+# page_as_script PAGE: prints a script that writes the files of a page of the guide, and runs its commands.
 page_as_script() {
     awk '/^```/ { if (file) print "END"; file = ""; is_shell = /sh$/; next }
         /^# \/etc\// { file = $2; print "install -D -m 644 /dev/stdin " file " <<\"END\"" }
-        file || is_shell' docs/services.md
+        file || is_shell' "$1"
 }
 
 # The programs take a second lock, on the shared disk. If that fails, the lock of the mount has two holders.
@@ -53,7 +53,7 @@ printf '[Path]\nPathChanged=/mnt/zk/deny\n[Install]\nWantedBy=paths.target\n' >p
 printf '[Unit]\nStartLimitIntervalSec=0\n[Service]\nExecStart=touch /share/plain-%%H\n' >plain.service
 systemctl --quiet enable --now plain.path
 END
-    page_as_script | on "$1" 2>/dev/null
+    page_as_script docs/services.md | on "$1" 2>/dev/null
 }
 
 # Checks that all services work, and leaves the deny list in force.

@@ -88,7 +88,7 @@ create() {
         tr -d - </proc/sys/kernel/random/uuid >"$root/etc/machine-id"
         printf '%s\n' '[Match]' Name=host0 '[Network]' "Address=$(sed -n "s/ $host\$//p" /etc/hosts)/24" \
             LinkLocalAddressing=no IPv6AcceptRA=no >"$root/etc/systemd/network/10-host0.network"
-        rm -f "$root"/etc/systemd/system/{timers.target.wants/*,*.wants/{nginx.service,e2scrub*}}
+        rm -f "$root"/etc/systemd/system/{timers.target.wants/*,*.wants/{nginx.service,ssh.service,e2scrub*}}
         rm -f "$root"/etc/{resolv.conf,apt/apt.conf.d/*needrestart} "$root/var/lib/man-db/auto-update"
         unshare --root "$root" --mount-proc sh -c 'systemctl --quiet enable systemd-networkd; useradd --uid 1500 app'
     done

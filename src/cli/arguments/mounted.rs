@@ -15,6 +15,15 @@ pub fn hints(paths: &[String]) -> Vec<String> {
     paths.iter().filter_map(|given| hint(&table, &path::clean(given))).collect()
 }
 
+/// Returns whether a canonical path lies on a mount.
+pub fn is_on_mount(path: &Path) -> bool {
+    let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let table = String::from_utf8_lossy(&table);
+    let ours = table.lines().filter(|line| line.contains(" - fuse.znodefs "));
+    ours.filter_map(|line| MountInfo::from_line(line).ok())
+        .any(|mount| path.starts_with(unescape(&mount.mount_point.to_string_lossy())))
+}
+
 fn hint(table: &str, given: &str) -> Option<String> {
     let ours = table.lines().filter(|line| line.contains(" - fuse.znodefs "));
     ours.rev().find_map(|line| {

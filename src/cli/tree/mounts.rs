@@ -12,7 +12,7 @@ use super::pipeline;
 
 const DIRECTORY: &str = "/zookeeper";
 
-/// A mount, or a host without one.
+/// A mount, a mirror, or a host without a mount.
 #[derive(Default, Serialize)]
 pub struct Row {
     /// The name in its certificate, or else that of its machine.
@@ -22,6 +22,11 @@ pub struct Row {
     pub version: Option<String>,
     pub session: Option<String>,
     pub problems: Vec<String>,
+    /// The znode of a mirror.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mirror_of: Option<String>,
+    #[serde(skip)]
+    expects_mount: bool,
 }
 
 pub async fn list(client: &Client, expected: Vec<String>) -> Result<Vec<Row>, Error> {
@@ -45,7 +50,8 @@ pub async fn list(client: &Client, expected: Vec<String>) -> Result<Vec<Row>, Er
         Ok(())
     })
     .await?;
-    let present: BTreeSet<_> = rows.iter().map(|row| row.host.clone()).collect();
+    let present: BTreeSet<_> =
+        rows.iter().filter(|row| !row.expects_mount).map(|row| row.host.clone()).collect();
     for host in expected.into_iter().filter(|host| !present.contains(host)) {
         rows.push(Row { host, problems: vec!["no mount".into()], ..Row::default() });
     }
@@ -67,5 +73,7 @@ fn row(path: &str, read: (Response, Response)) -> Option<Row> {
         version: Some(report.version),
         session: Some(stat.ephemeral_owner.to_string()),
         problems: report.problems,
+        mirror_of: report.mirror_of,
+        expects_mount: report.expects_mount,
     })
 }

@@ -3,19 +3,15 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::sleep;
-use znodefs::client::{Client, Error, Operations, SessionState, if_exists};
+use znodefs::SessionId;
+use znodefs::client::{Client, SessionState};
 use znodefs::mount_report::MountReport;
-use znodefs::wire::request::CreateRequest;
-use znodefs::wire::{Request, Response, report};
-use znodefs::{CreateMode, ErrorCode, SessionId};
 
 use super::Heartbeat;
 use crate::process::cli::MountSource;
 use crate::process::plan::MountPlan;
-use crate::tree::once::marker_acl;
 
 /// The delays before writing the report is retried: after an outage, and after the servers have
 /// rejected it.
@@ -66,40 +62,12 @@ impl Reporter {
         }
         self.report.problems = problems;
         self.stored_in = None;
-        match self.store(&report::path_of(session)).await {
+        match self.report.clone().store(&self.client, session).await {
             Ok(()) => self.stored_in = Some(session),
             Err(error) => {
                 tracing::debug!(%error, "cannot report this mount to the servers");
                 self.pause = if error.is_outage() { OUTAGE_PAUSE } else { REFUSAL_PAUSE };
             }
         }
-    }
-
-    async fn store(&self, path: &str) -> Result<(), Error> {
-        let send = |request: Request<'_>| self.client.submit_unfollowed(&request, true);
-        let data = Some(Bytes::from(self.report.clone().encode()));
-        let create = |is_private| {
-            let acl = marker_acl(is_private);
-            send(Request::Create(CreateRequest::new(
-                path,
-                data.clone(),
-                acl,
-                CreateMode::Ephemeral,
-                0,
-            )))
-        };
-        // The report may already exist, since a predecessor had the same session.
-        let found = if_exists(send(Request::GetData { path, watch: false }).await)?;
-        let written = match found.map(|reply| reply.response) {
-            Some(Response::Data { data: stored, .. }) if stored == data => return Ok(()),
-            Some(_) => send(Request::SetData { path, data: data.clone(), version: -1 }).await,
-            None => match create(self.client.has_identity()).await {
-                // The servers have not asked for our certificate, so the `auth` scheme is invalid.
-                // Fall back to an open ACL.
-                Err(error) if error.code() == Some(ErrorCode::InvalidAcl) => create(false).await,
-                created => created,
-            },
-        };
-        written.map(drop)
     }
 }

@@ -13,7 +13,8 @@
  *   lag: string, requests: number | null, connections: number | null, znodes: number | null,
  *   answeredAfter: number, missing: boolean, trouble: string | null, warning: string | null}} Server
  * @typedef {Record<"path" | "kind" | "mode" | "state" | "session", string> & {since: number, owner: string | null}} Claim
- * @typedef {Record<"machine" | "mountpoint" | "version", string | null> & {host: string, problems: string[]}} Mount
+ * @typedef {Record<"machine" | "mountpoint" | "version", string | null> &
+ *   {host: string, problems: string[], mirror_of?: string}} Mount
  * @typedef {{start: number, end: number}} Range
  * @typedef {{
  *   status: Status, ensemble: {servers: Server[], history: Sample[]}, locks: Claim[] | null, mounts: Mount[],

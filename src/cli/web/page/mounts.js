@@ -9,12 +9,12 @@ import { badge, card, empty, h, table, text, update } from "./dom.js";
 const INTERVAL = 2000;
 
 /** @param {Mount} mount */
-function row({ host, machine, mountpoint, version, problems }) {
+function row({ host, machine, mountpoint, version, problems, mirror_of: source }) {
   const state = problems.length ? badge("degraded", "warn") : badge("ok", "good");
   return [
     text(machine === null || machine === host ? host : `${host} (${machine})`),
     mountpoint === null ? badge("missing", "bad") : state,
-    text(mountpoint ?? "–", "code"),
+    text(source ? `${mountpoint} (mirror of ${source})` : mountpoint ?? "–", "code"),
     text(version ?? "–"),
     text(problems.join("; ")),
   ];

@@ -9,10 +9,10 @@ use crate::cli::output::{format_json, print_table};
 use crate::cli::setup::directory::{Directory, clients_beside};
 use crate::cli::tree::mounts::{self, Row};
 
-/// List the mounts of all hosts with their version and problems
+/// List the mounts and mirrors of all hosts with their version and problems
 ///
 /// With DIR, or its client.conf in ZNODE_CONFIG, it also names the readers and writers that have no
-/// mount. A mount is listed while its session lasts. Mounts before 0.5 are not listed.
+/// mount. A mount or mirror is listed while its session lasts. Mounts before 0.5 are not listed.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -28,7 +28,7 @@ pub struct MountsCommand {
     #[arg(long, value_name = "HOST,…", value_delimiter = ',')]
     ignore: Vec<String>,
     /// Print a line of JSON for each row, with host, machine, mountpoint, version, session and
-    /// problems
+    /// problems, and mirror_of for a mirror
     #[arg(long)]
     json: bool,
 }
@@ -65,11 +65,12 @@ impl MountsCommand {
     }
 }
 
-fn cells(Row { host, machine, mountpoint, version, problems, .. }: Row) -> [String; 4] {
+fn cells(Row { host, machine, mountpoint, version, problems, mirror_of, .. }: Row) -> [String; 4] {
     let host = match machine {
         Some(machine) if machine != host => format!("{host} ({machine})"),
         _ => host,
     };
     let [mountpoint, version] = [mountpoint, version].map(|cell| cell.unwrap_or("-".into()));
-    [host, mountpoint, version, problems.join("; ")]
+    let source = mirror_of.map(|znode| format!(" (mirror of {znode})")).unwrap_or_default();
+    [host, mountpoint + &source, version, problems.join("; ")]
 }

@@ -1,0 +1,206 @@
+//! `znode mirror`: keeps a subtree as plain files in a local directory.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+use nix::sys::signal::Signal;
+use nix::sys::stat::{Mode, umask};
+use nix::unistd::{getegid, geteuid};
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::Instant;
+use znodefs::file_view::permission::{ProvedIdentities, identities};
+use znodefs::path;
+use znodefs::tls::ClientTls;
+
+use crate::cli::arguments::{parse_duration, parse_path};
+use crate::cli::connector::{Connector, Given, close};
+use crate::cli::failure::Failure;
+use crate::cli::mirror::copy::{Change, LocalCopy};
+use crate::cli::mirror::disk::Disk;
+use crate::cli::mirror::entry::Viewer;
+use crate::cli::mirror::follower::{Follower, Settings};
+use crate::cli::mirror::session::Session;
+use crate::cli::mirror::status::Status;
+use crate::cli::supervise::rerun::{Rerun, RunEvent};
+use crate::cli::supervise::signals::{self, Signals};
+use crate::cli::watch::watched_tree::TreeChange;
+
+/// The default of `--timeout`. A mirror holds no lock, and its pings are all that wakes an idle one.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Keep a subtree as plain files in a local directory, readable through any outage
+///
+/// DIR gets the names, values, links and modes that a mount shows below PATH; as root, also the
+/// owners. Each file arrives whole, in the order in which the files were written, and deletions
+/// come last. Nothing is written back, and other files in DIR are removed.
+///
+/// Without a server, or if PATH is missing or the servers have another tree, the copy stays as it
+/// is. The command reports that on standard error and waits, without a limit unless
+/// --connect-timeout is given. The default of --timeout is 15s.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  znode mirror /fleet /var/lib/fleet                       keep a copy up to date
+  znode mirror --once /app/config /config                  update it once, as an init container
+  znode mirror /nginx /etc/nginx/fleet --exec nginx -s reload
+
+CMD gets the environment that 'znode watch --help' lists, with a line for each changed file, and
+ZNODE_MIRROR_DIR. It does not run if the copy was up to date. If it fails, the mirror continues, and
+runs it again after the next change or start.
+
+Exit status: 0 if --once has updated the whole copy; 1 on failure; 69 if CMD cannot be run; 2 on
+usage errors.")]
+pub struct MirrorCommand {
+    /// Update the copy once, and exit
+    #[arg(long)]
+    once: bool,
+    /// Create no znodes: neither the report for 'znode ensemble mounts', nor the znode that
+    /// identifies a tree without roles
+    #[arg(long)]
+    no_report: bool,
+    /// Run the command after this long without changes, but at the latest after ten times as long
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "100ms")]
+    debounce: Duration,
+    /// Run a command after changes of the copy; takes all remaining arguments
+    #[arg(long, num_args = 1.., allow_hyphen_values = true, value_name = "CMD")]
+    exec: Vec<OsString>,
+    /// Znode whose subtree to copy
+    #[arg(value_parser = parse_path)]
+    path: String,
+    /// New or empty directory, or an earlier copy of PATH
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Whether the command line has these options, whose usual defaults do not apply.
+    #[arg(skip)]
+    has_timeout: bool,
+    #[arg(skip)]
+    has_connect_timeout: bool,
+}
+
+/// How the mirror has ended.
+enum End {
+    /// With these problems left.
+    Finished(Vec<String>),
+    Terminated(Signal),
+}
+
+impl MirrorCommand {
+    pub fn note_timeouts(&mut self, matches: &ArgMatches) {
+        let is_given = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+        self.has_timeout = is_given("timeout");
+        self.has_connect_timeout = is_given("connect_timeout");
+    }
+
+    pub async fn run(self, mut given: Given) -> Result<ExitCode, Failure> {
+        if !self.has_timeout {
+            given.options.timeout = SESSION_TIMEOUT;
+        }
+        let loaded = given.clone().load()?;
+        let connector = loaded.connector();
+        let (top, viewer) = (connector.path_from_root(&self.path), viewer(&connector)?);
+        let mut signals = Signals::catch()?;
+        let copy = LocalCopy::open(&self.directory, &top, !self.exec.is_empty())?;
+        let (directory, source) = (copy.path.clone(), copy.source.clone());
+
+        let mut environment = connector.environment();
+        environment.push(("ZNODE_MIRROR_DIR", directory.to_string_lossy().into()));
+        let mut rerun = Rerun::new(&self.exec, self.debounce, &self.path, environment);
+        if copy.needs_command() && copy.is_complete() {
+            rerun.changes.request_run(Instant::now());
+        }
+        let status = Status::new(&self.path, copy.is_complete());
+        if !self.once && !self.no_report {
+            tokio::spawn(status.report(&top, &directory));
+        }
+        let (disk, changes) = Disk::start(copy)?;
+        let settings = Settings {
+            top,
+            is_root: self.path == "/",
+            directory,
+            viewer,
+            once: self.once,
+            connect_timeout: self.has_connect_timeout.then_some(connector.options.connect_timeout),
+            may_write: !self.no_report,
+        };
+        let session = Session::start(given, &connector)?;
+        let mut follower =
+            Follower { settings, session, disk: &disk, status, source, trusted: None };
+        let end = self.supervise(&mut follower, changes, rerun, &mut signals).await;
+        close(follower.session.client()).await;
+        match end? {
+            End::Terminated(signal) => Ok(signals::die_of(signal)),
+            End::Finished(problems) => {
+                let failure = |problem| Failure::failed(format!("{}: {problem}", self.path));
+                Failure::last_of(problems.into_iter().map(failure)).map(|()| ExitCode::SUCCESS)
+            }
+        }
+    }
+
+    /// Runs the follower, and the command after its changes, until both are done or a signal arrives.
+    async fn supervise(
+        &self,
+        follower: &mut Follower<'_>,
+        mut changes: UnboundedReceiver<Vec<Change>>,
+        mut rerun: Rerun<'_>,
+        signals: &mut Signals,
+    ) -> Result<End, Failure> {
+        let disk = follower.disk;
+        let mut following = pin!(async {
+            let problems = follower.run().await?;
+            disk.finish().await.map(|()| problems)
+        });
+        // The number of messages with changes: so far, and when the command last started.
+        let (mut received, mut covered) = (0, 0);
+        let (mut problems, mut has_failed) = (None, false);
+        while problems.is_none() || !changes.is_empty() || !rerun.is_idle() {
+            tokio::select! {
+                biased;
+                result = &mut following, if problems.is_none() => problems = Some(result?),
+                event = rerun.next(signals) => match event? {
+                    RunEvent::Started => covered = received,
+                    RunEvent::Exited { is_success } => {
+                        has_failed = !is_success;
+                        if is_success {
+                            disk.note_success(covered);
+                        }
+                    }
+                    RunEvent::Terminated(signal) => return Ok(End::Terminated(signal)),
+                },
+                Some(published) = changes.recv() => {
+                    received += 1;
+                    for change in published {
+                        rerun.changes.add(self.tree_change(change), Instant::now());
+                    }
+                }
+            }
+        }
+        disk.finish().await?;
+        let failed = has_failed.then(|| "the command has failed".to_string());
+        Ok(End::Finished(problems.into_iter().flatten().chain(failed).collect()))
+    }
+
+    /// Names a changed file by its path on a mount.
+    fn tree_change(&self, (kind, step): Change) -> TreeChange {
+        // A file that a local user has created can have any name.
+        let below = step.path.to_string_lossy().replace(char::is_control, "?");
+        TreeChange { kind, path: path::clean(&path::join(&self.path, &below)), zxid: step.zxid }
+    }
+}
+
+fn viewer(connector: &Connector<'_>) -> Result<Viewer, Failure> {
+    let identities = identities(connector.options.credentials()?, connector.tls);
+    let subject = connector.tls.and_then(ClientTls::subject);
+    // The umask can only be read by setting it. No other thread creates files yet.
+    let own_umask = umask(Mode::empty());
+    umask(own_umask);
+    Ok(Viewer {
+        identities: ProvedIdentities::new(identities).with_certificate(subject),
+        umask: own_umask.bits() as u16,
+        owner: geteuid().is_root().then(|| (geteuid().as_raw(), getegid().as_raw())),
+    })
+}

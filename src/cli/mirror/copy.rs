@@ -1,0 +1,388 @@
+//! The copy on the disk: lists it, and takes the steps of a plan. Each file, link and directory
+//! arrives by a rename. All calls block.
+
+mod receipts;
+mod staging;
+mod state;
+mod subtree;
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::Read;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, openat, readlinkat, renameat};
+use nix::sys::stat::{FileStat, Mode, UtimensatFlags, fstat, lstat, utimensat};
+use nix::sys::time::TimeSpec;
+use nix::unistd::{fsync, geteuid, syncfs};
+use znodefs::file_view::FileKind;
+
+use super::entry::{Action, Attributes, Entry, Listing, Step, Version, link_target};
+use super::failures::{Failures, Problems, Reason};
+use super::source::Source;
+use crate::cli::failure::Failure;
+use crate::cli::watch::watched_tree::ChangeKind;
+use receipts::Receipts;
+use staging::{NEW_DIRECTORY, SINGLE_SYNCS_MAX, StagingArea, set_attributes};
+use state::State;
+use subtree::{Place, Subtree, has_type, names_in, stat_in};
+
+/// The least step of a file's mtime. Many programs compare milliseconds.
+const MTIME_STEP: TimeSpec = TimeSpec::new(0, 1_000_000);
+
+/// A change that readers of the copy can see.
+pub type Change = (ChangeKind, Step);
+
+pub struct LocalCopy {
+    /// The canonical path.
+    pub path: PathBuf,
+    pub source: Option<Source>,
+    files: Subtree,
+    state: State,
+    staging: StagingArea,
+    receipts: Receipts,
+    failures: Failures,
+    is_root: bool,
+    /// Whether to record that a command must run, and whether that is recorded.
+    has_command: bool,
+    is_marked_changed: bool,
+}
+
+/// Returns how to make the copy in `directory` accept another source.
+pub fn how_to_accept(directory: &Path) -> String {
+    let file = directory.join(state::NAME).join(state::SOURCE);
+    format!("to replace the copy, delete '{}' and start the mirror again", file.display())
+}
+
+impl LocalCopy {
+    /// Opens or creates the copy of the znode `top`, and locks it.
+    pub fn open(directory: &Path, top: &str, has_command: bool) -> Result<LocalCopy, Failure> {
+        let refuse = |reason: &str| {
+            Failure::failed(format!("cannot mirror into '{}': {reason}", directory.display()))
+        };
+        let failed = |error: Errno| refuse(error.desc());
+        let path = state::canonical(directory).map_err(state::errno).map_err(failed)?;
+        let (root, state) = state::claim(&path).map_err(|reason| refuse(&reason))?;
+        let remedy = how_to_accept(&path);
+        let source = match state.read(state::SOURCE) {
+            Err(Errno::ENOENT) => None,
+            read => match serde_json::from_slice::<Source>(&read.map_err(failed)?) {
+                Ok(source) if source.path == top => Some(source),
+                Ok(Source { path, .. }) => {
+                    return Err(refuse(&format!("it is a copy of {path} ({remedy})")));
+                }
+                Err(_) => return Err(refuse(&format!("its source is unknown ({remedy})"))),
+            },
+        };
+        let reserved = fstat(&state.directory).map_err(failed)?.st_ino;
+        Ok(LocalCopy {
+            path,
+            source,
+            files: Subtree::new(root, Some(reserved)).map_err(failed)?,
+            staging: StagingArea::open(&state).map_err(failed)?,
+            receipts: Receipts::load(&state),
+            failures: Failures::default(),
+            is_root: geteuid().is_root(),
+            has_command,
+            is_marked_changed: state.has(state::CHANGED),
+            state,
+        })
+    }
+
+    /// Returns whether a comparison was ever published.
+    pub fn is_complete(&self) -> bool {
+        self.state.has(state::COMPLETE)
+    }
+
+    pub fn mark_complete(&mut self) {
+        if !self.is_complete() {
+            let written = self.state.write(state::COMPLETE, &[]);
+            self.check_own(state::COMPLETE, written);
+        }
+    }
+
+    /// Returns whether the command has not succeeded since the last change.
+    pub fn needs_command(&self) -> bool {
+        self.has_command && self.is_marked_changed
+    }
+
+    pub fn note_command_succeeded(&mut self) {
+        self.state.clear(state::CHANGED);
+        self.is_marked_changed = false;
+    }
+
+    /// Call it before a change, so that a killed mirror runs the command after its restart.
+    fn mark_changed(&mut self) {
+        if self.has_command && !self.is_marked_changed {
+            self.is_marked_changed = self.state.mark(state::CHANGED).is_ok();
+        }
+    }
+
+    pub fn problems(&self) -> Problems {
+        self.failures.describe(&self.path)
+    }
+
+    /// Records the failure to write one of the mirror's own files.
+    fn check_own(&mut self, name: &str, result: nix::Result<()>) {
+        if let Err(error) = result {
+            self.failures.add(Path::new(state::NAME).join(name).into(), Reason::Write(error), None);
+        }
+    }
+
+    /// Prepares for a new plan, and returns all entries. Fails if the copy is gone.
+    pub fn survey(&mut self, source: Source) -> Result<Listing, Failure> {
+        let found = lstat(&self.path.join(state::NAME).join(state::STAGING));
+        let identity = |stat: FileStat| (stat.st_dev, stat.st_ino);
+        if found.map(identity) != fstat(&self.staging.files.root).map(identity) {
+            let path = self.path.display();
+            return Err(Failure::failed(format!("the mirror '{path}' was removed or moved")));
+        }
+        self.failures = Failures::default();
+        let cleared = self.staging.clear();
+        self.check_own(state::STAGING, cleared);
+        if self.source.as_ref() != Some(&source) {
+            let json = serde_json::to_vec(&source).unwrap_or_default();
+            let written = self.state.write(state::SOURCE, &json);
+            self.source = written.is_ok().then_some(source);
+            self.check_own(state::SOURCE, written);
+        }
+        Ok(self.list())
+    }
+
+    /// Returns all entries, and drops the receipts of all other files.
+    fn list(&mut self) -> Listing {
+        let (mut entries, mut receipts) = (Listing::new(), self.receipts.emptied());
+        let top: Arc<Path> = Path::new("").into();
+        if let Ok(stat) = fstat(&self.files.root) {
+            entries
+                .push((top.clone(), Entry { attributes: self.attributes(&stat), version: None }));
+        }
+        let mut directories = vec![top];
+        while let Some(path) = directories.pop() {
+            let (names, directory) =
+                match self.files.open(&path).and_then(|it| Ok((names_in(&it)?, it))) {
+                    Ok(listed) => listed,
+                    Err(error) => {
+                        self.failures.add(path, Reason::Write(error), None);
+                        continue;
+                    }
+                };
+            for name in names {
+                let stat = stat_in(&directory, &name).ok();
+                let Some(stat) = stat.filter(|it| !self.files.is_reserved(it)) else { continue };
+                let child: Arc<Path> = path.join(name).into();
+                if has_type(&stat, libc::S_IFDIR) {
+                    directories.push(child.clone());
+                }
+                let version = receipts.keep(&self.receipts, &stat);
+                entries.push((child, Entry { attributes: self.attributes(&stat), version }));
+            }
+        }
+        self.receipts = receipts;
+        entries
+    }
+
+    /// A special file counts as a regular one. It has no receipt, so it is replaced.
+    fn attributes(&self, stat: &FileStat) -> Attributes {
+        let kind = match stat.st_mode & libc::S_IFMT {
+            libc::S_IFDIR => FileKind::Directory,
+            libc::S_IFLNK => FileKind::Link,
+            _ => FileKind::File,
+        };
+        let owner = self.is_root.then_some((stat.st_uid, stat.st_gid));
+        Attributes { kind, mode: (stat.st_mode & 0o7777) as u16, owner }
+    }
+
+    pub fn stage(&mut self, number: u64, attributes: Attributes, data: &[u8]) {
+        self.staging.add(number, attributes, data);
+    }
+
+    /// Takes these steps in order, and makes them durable. Returns those that changed something.
+    pub fn publish(&mut self, mut steps: Vec<Step>) -> Vec<Change> {
+        // A value that is replaced before anything else changes needs no sync.
+        steps.dedup_by(|later, earlier| {
+            let is_replaced = later.path == earlier.path && later.staged().is_some();
+            let Some(number) = earlier.staged().filter(|_| is_replaced) else { return false };
+            self.staging.discard_number(number);
+            std::mem::swap(later, earlier);
+            true
+        });
+        self.staging.sync(steps.iter().filter_map(Step::staged));
+        let (mut changes, mut directories) = (Vec::new(), BTreeSet::new());
+        for step in steps {
+            match self.take(&step) {
+                Ok(None) => {}
+                Ok(Some(kind)) => {
+                    if directories.len() <= SINGLE_SYNCS_MAX {
+                        directories.extend(step.path.parent().map(Path::to_owned));
+                        let is_directory = matches!(step.action, Action::Directory(_));
+                        directories.extend(is_directory.then(|| step.path.to_path_buf()));
+                    }
+                    changes.extend(self.has_command.then_some((kind, step)));
+                }
+                Err(reason) => {
+                    if let Some(number) = step.staged() {
+                        self.staging.discard_number(number);
+                    }
+                    let old_target = self.target_of(&step.path);
+                    self.failures.add(step.path, reason, old_target);
+                }
+            }
+        }
+        let synced = match directories.len() > SINGLE_SYNCS_MAX {
+            true => syncfs(&self.files.root),
+            // One that cannot be opened was removed by a later step.
+            false => directories.iter().flat_map(|it| self.files.open(it)).try_for_each(fsync),
+        };
+        if let Err(error) = synced {
+            self.failures.add(Path::new("").into(), Reason::Write(error), None);
+        }
+        self.receipts.flush(&self.state);
+        changes
+    }
+
+    fn target_of(&self, link: &Path) -> Option<Box<Path>> {
+        let place = self.files.place(link).ok()?;
+        link_target(link, readlinkat(&place.directory, place.name).ok()?.as_bytes())
+    }
+
+    fn take(&mut self, step: &Step) -> Result<Option<ChangeKind>, Reason> {
+        self.failures.begin(step)?;
+        let is_too_long = step.path.as_os_str().len() >= libc::PATH_MAX as usize;
+        match step.action {
+            Action::Remove => self.remove(&step.path).map_err(Reason::Removal),
+            _ if is_too_long => Err(Reason::Write(Errno::ENAMETOOLONG)),
+            Action::Directory(attributes) => {
+                self.put_directory(&step.path, attributes).map_err(Reason::Write)
+            }
+            Action::Install { number, version, .. } => {
+                self.install(&step.path, number, version).map_err(Reason::Write)
+            }
+        }
+    }
+
+    fn remove(&mut self, path: &Path) -> nix::Result<Option<ChangeKind>> {
+        if let Ok(Place { found: Some(old), .. }) = self.files.place(path) {
+            self.receipts.remove(&old);
+            self.mark_changed();
+        }
+        Ok(self.files.remove(path)?.then_some(ChangeKind::Deleted))
+    }
+
+    fn put_directory(
+        &mut self,
+        path: &Path,
+        wanted: Attributes,
+    ) -> nix::Result<Option<ChangeKind>> {
+        let place = path.parent().map(|_| self.files.place(path)).transpose()?;
+        let is_new = |it: &Place| !it.found.is_some_and(|it| has_type(&it, libc::S_IFDIR));
+        let Some(place) = place.filter(is_new) else {
+            let directory = self.files.open(path)?;
+            let stat = fstat(&directory)?;
+            // DIR may belong to another user, as the volume of a container does.
+            let is_foreign_root =
+                path.parent().is_none() && !self.is_root && stat.st_uid != geteuid().as_raw();
+            if is_foreign_root || self.attributes(&stat) == wanted {
+                return Ok(None);
+            }
+            self.mark_changed();
+            return set_attributes(directory, wanted).map(|()| Some(ChangeKind::Changed));
+        };
+        // A rename writes the directory's entry `..`.
+        let movable = if self.is_root { wanted.mode } else { wanted.mode | 0o200 };
+        let directory = self.staging.add_directory(Attributes { mode: movable, ..wanted });
+        let moved = directory.and_then(|directory| {
+            let kind = self.move_into(&place, path, NEW_DIRECTORY, true)?;
+            set_attributes(directory, wanted).map(|()| Some(kind))
+        });
+        moved.inspect_err(|_| self.staging.discard(NEW_DIRECTORY))
+    }
+
+    fn install(
+        &mut self,
+        path: &Path,
+        number: u64,
+        version: Version,
+    ) -> nix::Result<Option<ChangeKind>> {
+        self.staging.take(number)?;
+        let (name, staging) = (number.to_string(), &self.staging.files.root);
+        let place = self.files.place(path)?;
+        let mut new = stat_in(staging, &name)?;
+        if let Some(old) = &place.found {
+            let is_similar = self.attributes(old) == self.attributes(&new)
+                && (old.st_mode, old.st_size) == (new.st_mode, new.st_size);
+            let is_link = has_type(&new, libc::S_IFLNK);
+            if is_similar
+                && let Some(before) = contents(&place.directory, place.name, is_link)
+                && Some(before) == contents(staging, name.as_ref(), is_link)
+            {
+                self.receipts.add(old, version);
+                self.staging.discard(&name);
+                return Ok(None);
+            }
+            // The kernel's clock for files advances only every few milliseconds, and can be set back.
+            let mtime = |stat: &FileStat| TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec);
+            let least = TimeSpec::new(old.st_mtime.min(1 << 33), old.st_mtime_nsec) + MTIME_STEP;
+            if mtime(&new) < least {
+                let flags = UtimensatFlags::NoFollowSymlink;
+                utimensat(staging, &*name, &TimeSpec::UTIME_OMIT, &least, flags)?;
+                new = stat_in(staging, &name)?;
+            }
+        }
+        let kind = self.move_into(&place, path, &name, false)?;
+        self.receipts.add(&new, version);
+        Ok(Some(kind))
+    }
+
+    /// Renames a staged entry to `place`, which is at `path`, whatever is there.
+    fn move_into(
+        &mut self,
+        place: &Place,
+        path: &Path,
+        name: &str,
+        is_directory: bool,
+    ) -> nix::Result<ChangeKind> {
+        self.mark_changed();
+        let staging = &self.staging.files.root;
+        let rename = || place.change(|directory, new| renameat(staging, name, directory, new));
+        let Some(old) = &place.found else { return rename().map(|()| ChangeKind::Created) };
+        if !is_directory && !has_type(old, libc::S_IFDIR) {
+            rename()?;
+        } else if place.change(|directory, new| exchange(staging, name, directory, new)).is_ok() {
+            self.staging.discard(name);
+        } else {
+            // Not every file system can exchange names.
+            self.files.remove(path)?;
+            rename()?;
+        }
+        self.receipts.remove(old);
+        Ok(ChangeKind::Changed)
+    }
+}
+
+/// Returns the data of a file or the text of a link; `None` if it cannot be read.
+fn contents(directory: &OwnedFd, name: &OsStr, is_link: bool) -> Option<Vec<u8>> {
+    if is_link {
+        return readlinkat(directory, name).ok().map(OsStringExt::into_vec);
+    }
+    // A local user may have put a FIFO there meanwhile.
+    let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+    let file = File::from(openat(directory, name, flags, Mode::empty()).ok()?);
+    let (length, mut data) = (file.metadata().ok()?.len(), Vec::new());
+    file.take(length.min(i32::MAX as u64)).read_to_end(&mut data).ok().map(|_| data)
+}
+
+#[cfg(target_env = "gnu")]
+fn exchange(one: &OwnedFd, name: &str, other: &OwnedFd, other_name: &OsStr) -> nix::Result<()> {
+    nix::fcntl::renameat2(one, name, other, other_name, nix::fcntl::RenameFlags::RENAME_EXCHANGE)
+}
+
+#[cfg(not(target_env = "gnu"))]
+fn exchange(_: &OwnedFd, _: &str, _: &OwnedFd, _: &OsStr) -> nix::Result<()> {
+    Err(Errno::ENOSYS)
+}

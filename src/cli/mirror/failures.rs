@@ -1,0 +1,106 @@
+//! The steps that the disk has refused, and the steps that must wait for them. No I/O.
+//!
+//! Most steps go on. But a link must not lead to an incomplete directory, and the directory to which
+//! it still leads must stay.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::path::Path;
+use std::sync::Arc;
+
+use nix::errno::Errno;
+
+use super::entry::{Action, Step};
+
+/// The greatest number of failures that are reported by name.
+const NAMED_MAX: usize = 5;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reason {
+    Write(Errno),
+    Removal(Errno),
+    /// A link waits for this path in its target.
+    Incomplete(Arc<Path>),
+    /// A removal waits for this link.
+    Linked(Arc<Path>),
+}
+
+/// Why a copy is behind; empty if it is up to date.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Problems {
+    pub lines: Vec<String>,
+    /// The same without the names of files, since all hosts can read it.
+    pub summary: Option<String>,
+}
+
+impl From<String> for Problems {
+    fn from(problem: String) -> Problems {
+        Problems { lines: vec![problem.clone()], summary: Some(problem) }
+    }
+}
+
+impl Reason {
+    fn error(&self) -> Option<Errno> {
+        match self {
+            Reason::Write(error) | Reason::Removal(error) => Some(*error),
+            Reason::Incomplete(_) | Reason::Linked(_) => None,
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Failures {
+    reasons: BTreeMap<Arc<Path>, Reason>,
+    /// The old links that could not be replaced, with their targets.
+    old_links: BTreeMap<Arc<Path>, Box<Path>>,
+}
+
+impl Failures {
+    /// Forgets the earlier failure of a step's path, and returns why the step must wait.
+    pub fn begin(&mut self, step: &Step) -> Result<(), Reason> {
+        self.reasons.remove(&step.path);
+        self.old_links.remove(&step.path);
+        let obstacle = match &step.action {
+            Action::Install { target: Some(target), .. } => {
+                let later =
+                    self.reasons.range::<Path, _>((Bound::Included(&**target), Bound::Unbounded));
+                later
+                    .take_while(|(path, _)| path.starts_with(target))
+                    .find(|(_, reason)| matches!(reason, Reason::Write(_) | Reason::Incomplete(_)))
+                    .map(|(path, _)| Reason::Incomplete(path.clone()))
+            }
+            Action::Remove => (self.old_links.iter())
+                .find(|(_, target)| step.path.starts_with(target) || target.starts_with(&step.path))
+                .map(|(link, _)| Reason::Linked(link.clone())),
+            _ => None,
+        };
+        obstacle.map_or(Ok(()), Err)
+    }
+
+    /// Records a failure. `old_target` is that of the link that stays at the path, if any.
+    pub fn add(&mut self, path: Arc<Path>, reason: Reason, old_target: Option<Box<Path>>) {
+        self.old_links.extend(old_target.map(|target| (path.clone(), target)));
+        self.reasons.insert(path, reason);
+    }
+
+    /// Returns a line for each of the first failures, with paths below `directory`.
+    pub fn describe(&self, directory: &Path) -> Problems {
+        let shown = |path: &Path| directory.join(path).display().to_string();
+        let line = |(path, reason): (&Arc<Path>, &Reason)| match reason {
+            Reason::Write(error) => format!("cannot write '{}': {}", shown(path), error.desc()),
+            Reason::Removal(error) => format!("cannot remove '{}': {}", shown(path), error.desc()),
+            Reason::Incomplete(other) => format!("'{}' waits for '{}'", shown(path), shown(other)),
+            Reason::Linked(link) => format!("'{}' stays for '{}'", shown(path), shown(link)),
+        };
+        let causes = self.reasons.iter().filter(|(_, reason)| reason.error().is_some());
+        let others = self.reasons.iter().filter(|(_, reason)| reason.error().is_none());
+        let mut lines: Vec<String> = causes.chain(others).take(NAMED_MAX).map(line).collect();
+        if self.reasons.len() > NAMED_MAX {
+            lines.push(format!("{} more files are not up to date", self.reasons.len() - NAMED_MAX));
+        }
+        let cause = self.reasons.values().find_map(Reason::error);
+        let cause = cause.map(|error| format!(": {}", error.desc())).unwrap_or_default();
+        let summary = (!lines.is_empty()).then(|| format!("cannot update all files{cause}"));
+        Problems { lines, summary }
+    }
+}

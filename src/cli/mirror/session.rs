@@ -1,0 +1,206 @@
+//! The mirror's session: waits for a server, sets the watch, and finds out which tree it has.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::time::{Instant, timeout};
+use znodefs::client::{
+    Client, ClientOptions, ConnectString, Delivery, Error, SessionState, SessionTicket,
+};
+use znodefs::subtree::ancestry;
+use znodefs::wire::request::CreateRequest;
+use znodefs::wire::role::ORIGIN_PATH;
+use znodefs::wire::{AddWatchMode, Request, Response, WatchedEvent, WatcherType, filter};
+use znodefs::{Acl, CreateMode, ErrorCode, Permissions, Zxid};
+
+use super::source::Witness;
+use crate::cli::connector::{Connector, Given, without_chroot};
+use crate::cli::failure::Failure;
+
+/// The witness that mirrors create in a tree without an [`ORIGIN_PATH`]. It has the name of a
+/// marker, so mounts hide it.
+const TREE_PATH: &str = "/zookeeper/znodefs-tree";
+
+/// A delivery from the client, in the order in which the server sent it.
+pub(super) enum Input {
+    Event(WatchedEvent),
+    Reply { request_id: u64, zxid: Zxid, result: Result<Response, ErrorCode> },
+    State,
+}
+
+/// Why the client has no connection.
+pub(super) struct Outage {
+    pub reason: String,
+    /// Whether waiting alone will not end it.
+    pub is_rejection: bool,
+}
+
+pub struct Session {
+    given: Given,
+    servers: ConnectString,
+    options: ClientOptions,
+    pub(super) client: Client,
+    pub(super) inputs: UnboundedReceiver<Input>,
+    /// Whether the client has the recursive watch, which it sets again on each connection.
+    has_watch: bool,
+    /// When the client was created, or last had a connection.
+    connected_at: Instant,
+}
+
+fn start_client(
+    servers: &ConnectString,
+    options: &ClientOptions,
+) -> Result<(Client, UnboundedReceiver<Input>), Failure> {
+    let (sender, inputs) = unbounded_channel();
+    let sink = move |delivery: Delivery<'_>| {
+        // Fails only after the client was replaced.
+        let _ = sender.send(match delivery {
+            Delivery::Event(event) | Delivery::OutsideEvent(event) => Input::Event(event.clone()),
+            Delivery::Reply { request_id, zxid, result, .. } => {
+                Input::Reply { request_id, zxid, result: result.cloned() }
+            }
+            Delivery::State(_) => Input::State,
+        });
+    };
+    let ticket = SessionTicket::without_session(options.session_timeout);
+    let client = Client::resume(servers, options.clone(), &ticket, &[], sink);
+    Ok((client.map_err(Failure::connecting)?, inputs))
+}
+
+impl Session {
+    /// Starts to connect. `connector` was loaded from `given`.
+    pub fn start(given: Given, connector: &Connector<'_>) -> Result<Session, Failure> {
+        let options = ClientOptions {
+            renew_session: true,
+            // A plan ends with its connection.
+            retry_reads: false,
+            // A server without a quorum may be behind the copy.
+            read_only: false,
+            connect_timeout: None,
+            // The client would skip a longer reply without telling the sink.
+            reply_length_max: i32::MAX as usize,
+            ..connector.client_options()?
+        };
+        let servers = without_chroot(connector.servers);
+        let (client, inputs) = start_client(&servers, &options)?;
+        let connected_at = Instant::now();
+        Ok(Session { given, servers, options, client, inputs, has_watch: false, connected_at })
+    }
+
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Records that the connection has lasted until now.
+    pub(super) fn note_connected(&mut self) {
+        self.connected_at = Instant::now();
+    }
+
+    /// Waits for a connection for up to `limit`. Afterwards the inputs are those of that connection.
+    pub(super) async fn connect(&mut self, limit: Duration) -> Result<Option<Outage>, Failure> {
+        if self.client.state() != SessionState::Connected {
+            self.replace_client_if_stuck()?;
+        }
+        let mut states = self.client.state_changes();
+        let connected = states.wait_for(|state| *state == SessionState::Connected);
+        let _ = timeout(limit, connected).await;
+        while self.inputs.try_recv().is_ok() {}
+        Ok(self.outage())
+    }
+
+    fn outage(&self) -> Option<Outage> {
+        let failures = self.client.connection_failures();
+        let reasons = failures.iter().map(|(server, reason)| format!("{server}: {reason}"));
+        let names_certificate = |(_, reason): &(_, String)| reason.contains("certificate");
+        match self.client.state() {
+            SessionState::Connected => None,
+            SessionState::AuthFailed => {
+                Some(Outage { reason: "authentication failed".into(), is_rejection: true })
+            }
+            _ => Some(Outage {
+                reason: format!("no server: {}", reasons.collect::<Vec<_>>().join("; ")),
+                is_rejection: self.client.is_barred()
+                    || !failures.is_empty() && failures.iter().all(names_certificate),
+            }),
+        }
+    }
+
+    /// A client does not connect to servers that are behind what it has seen, as those of a new tree
+    /// can be for ever. It also keeps its list of servers, and ends at a rejected credential.
+    fn replace_client_if_stuck(&mut self) -> Result<(), Failure> {
+        if self.connected_at.elapsed() < self.options.session_timeout {
+            return Ok(());
+        }
+        let current = self.given.current_servers().map(|servers| without_chroot(&servers));
+        let moved = current.filter(|current| current.servers != self.servers.servers);
+        let has_ended = self.client.state() == SessionState::AuthFailed;
+        if moved.is_some() || has_ended || self.client.last_zxid() > Zxid::ZERO {
+            self.servers = moved.unwrap_or_else(|| self.servers.clone());
+            (self.client, self.inputs) = start_client(&self.servers, &self.options)?;
+            (self.has_watch, self.connected_at) = (false, Instant::now());
+        }
+        Ok(())
+    }
+
+    /// Watches a subtree, and catches up with the leader. Returns whether the watch also reports
+    /// changed ACLs.
+    pub(super) async fn watch(&mut self, top: &str) -> Result<bool, Error> {
+        if !self.has_watch {
+            let mode = AddWatchMode::PersistentRecursive.code();
+            self.client.submit(&Request::AddWatch { path: top, mode }).await?;
+            self.has_watch = true;
+        }
+        // Only a filtered watch reports ACLs. One whose renewal never ends filters nothing out.
+        let watcher_type = WatcherType::Any.code();
+        let requests = [&*filter::renewal_path(top), filter::ATTRIBUTES_PATH]
+            .map(|path| self.client.submit(&Request::CheckWatches { path, watcher_type }));
+        self.client.submit(&Request::Sync { path: top }).await?;
+        let mut reports_acls = true;
+        for request in requests {
+            reports_acls &= unless_refused(request.await)?.is_some();
+        }
+        Ok(reports_acls)
+    }
+
+    /// Returns the witnesses of the tree: the znodes that exist to identify it, and `top` with its
+    /// ancestors. The flag tells whether it has one of the first kind.
+    pub(super) async fn witnesses(&self, top: &str) -> Result<(Vec<Witness>, bool), Error> {
+        let paths = [ORIGIN_PATH, TREE_PATH].into_iter().chain(ancestry(top));
+        let stat = |path| (path, self.client.submit(&Request::Exists { path, watch: false }));
+        let (mut witnesses, mut is_marked) = (Vec::new(), false);
+        for (path, request) in paths.map(stat).collect::<Vec<_>>() {
+            if let Some(Response::Stat(stat)) = unless_refused(request.await)?.map(|it| it.response)
+            {
+                witnesses.extend(Witness::of(&stat));
+                is_marked |= [ORIGIN_PATH, TREE_PATH].contains(&path);
+            }
+        }
+        Ok((witnesses, is_marked))
+    }
+
+    /// Returns whether a znode exists, readable or not.
+    pub(super) async fn exists(&self, path: &str) -> Result<bool, Error> {
+        match self.client.submit(&Request::Exists { path, watch: false }).await {
+            Err(error) if error.code() == Some(ErrorCode::NoNode) => Ok(false),
+            result => unless_refused(result).map(|_| true),
+        }
+    }
+
+    /// Creates a witness that outlasts the mirrored znode, if the servers allow that.
+    pub(super) async fn mark_tree(&self) -> Result<(), Error> {
+        let acl = vec![Acl::world(Permissions::READ)];
+        let create = CreateRequest::new(TREE_PATH, None, acl, CreateMode::Persistent, 0);
+        unless_refused(self.client.submit(&Request::Create(create)).await).map(drop)
+    }
+}
+
+/// Turns an error that a server has reported about the request itself into `None`.
+fn unless_refused<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    use ErrorCode::{SessionClosedRequireSaslAuth, SessionExpired, SessionMoved};
+    match result.as_ref().err().and_then(Error::code) {
+        None | Some(SessionExpired | SessionMoved | SessionClosedRequireSaslAuth) => {
+            result.map(Some)
+        }
+        Some(_) => Ok(None),
+    }
+}

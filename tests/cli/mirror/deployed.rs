@@ -1,0 +1,88 @@
+//! Mirrors in a closed ensemble, as an ordinary user, and as a service.
+
+use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
+
+use znodefs_tests::{Production, Znoded, wait_until};
+
+use crate::world::{LIMIT, World, spawn, wait_for_text};
+
+#[test]
+fn a_host_copies_what_it_may_read_and_keeps_the_copy_when_it_is_shut_out() {
+    let mut production = Production::start();
+    production.add_host("db1", "--group db");
+    let [admin, db] = ["admin", "db1"].map(|name| production.host(name));
+    admin.sh("znode access /db --read db --write writers").ok();
+    let mount = production.host("web1").mount(&[]);
+    let write =
+        |script: &str| mount.shell().user(0).sh(&format!("sync -d .; cd db; {script}")).ok();
+    write("mkdir d closed; echo 1 | tee d/plain shared closed/f; chmod 640 shared");
+    let mirror = spawn(&db.shell(), "exec znode mirror --timeout 2s /db copy", db.home());
+    let copy = db.home().join("copy");
+    wait_for_text(&copy.join("closed/f"), "1\n");
+    // The host may not write there, and no default mode admits other local users.
+    assert_eq!(db.sh("cd copy; stat -c %a . d d/plain shared").ok(), "500\n500\n400\n440\n");
+    write("echo 2 > d/plain");
+    wait_for_text(&copy.join("d/plain"), "2\n");
+
+    admin.sh("znode access /db/closed --read writers").ok();
+    wait_until("it is removed", LIMIT, || !copy.join("closed").exists());
+    admin.sh("znode access /db/closed --remove --force").ok();
+    wait_for_text(&copy.join("closed/f"), "1\n");
+
+    let list = || admin.sh("znode ensemble mounts prod --ignore web2,web3,reader");
+    wait_until("it is listed", LIMIT, || list().code == 0);
+    assert!(list().ok().contains("/copy (mirror of /db)"));
+    admin.sh("znode access /db --read writers").ok();
+    mirror.wait_for_log("this host may not read the znode");
+    wait_until("it is listed as behind", LIMIT, || list().stdout.contains("behind: this host"));
+    list().fails("mounts with problems: 1");
+    admin.sh("znode ensemble revoke prod db1").ok();
+    mirror.wait_for_log("as revoked");
+    db.sh("znode mirror --once /db other").fails("as revoked");
+    assert_eq!(db.sh("cd copy; cat d/plain shared closed/f").ok(), "2\n1\n1\n");
+}
+
+#[test]
+fn a_file_that_becomes_private_to_its_writer_is_removed() {
+    let production = Production::start();
+    let (mount, reader) = (production.host("web1").mount(&[]), production.host("reader"));
+    mount.sh("mkdir app; echo 1 | tee app/f app/g").ok();
+    let _mirror = spawn(&reader.shell(), "exec znode mirror /app copy", reader.home());
+    let copy = reader.home().join("copy");
+    wait_for_text(&copy.join("g"), "1\n");
+    mount.sh("chmod 600 app/f").ok();
+    wait_until("it is removed", LIMIT, || !copy.join("f").exists());
+    mount.sh("echo 2 > app/f; chmod 644 app/f").ok();
+    wait_for_text(&copy.join("f"), "2\n");
+}
+
+#[test]
+fn a_service_is_ready_after_its_first_copy_and_then_without_a_server() {
+    let server = Znoded::start();
+    let world = World::of(&server);
+    world.write("echo one > f");
+    let path = world.directory.join("notify");
+    let socket = UnixDatagram::bind(&path).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    let until = |part: &str| {
+        let (mut text, mut buffer) = (String::new(), [0; 1024]);
+        while !text.contains(part) {
+            let length = socket.recv(&mut buffer).expect(part);
+            text += &String::from_utf8_lossy(&buffer[..length]);
+        }
+        text
+    };
+    let shell = world.shell().variable("NOTIFY_SOCKET", path.display());
+    let start = || spawn(&shell, "exec znode mirror /app copy", &world.directory);
+    world.proxy.cut();
+    let mut mirror = start();
+    assert!(!until("STATUS=behind: no server").contains("READY"));
+    world.proxy.mend();
+    assert!(until("READY=1").contains("STATUS=up to date"));
+    assert_eq!(world.sh("cat copy/f").ok(), "one\n");
+    mirror.terminate(LIMIT);
+    world.proxy.cut();
+    let _mirror = start();
+    assert!(until("STATUS=behind: no server").starts_with("READY=1"));
+}

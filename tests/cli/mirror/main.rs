@@ -1,0 +1,10 @@
+//! `znode mirror`, beside a mount of the same subtree.
+
+mod contents;
+mod deployed;
+mod disks;
+mod order;
+mod outages;
+mod random;
+mod safety;
+mod world;
