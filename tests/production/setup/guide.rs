@@ -144,3 +144,16 @@ fn eight_commands_lead_to_the_first_event_and_the_readme_shows_them() {
         assert!(page.contains(line) || commands.iter().any(|one| one.starts_with(line)), "{line}");
     }
 }
+
+#[test]
+fn init_the_readme_and_the_page_lead_to_the_same_directory_with_a_rule() {
+    const RULE: &str =
+        "ZNODE_CONFIG=prod/client.conf znode access /shared --read all --write writers\n";
+    let directory = znodefs_tests::Directory::new();
+    let shell = znodefs_tests::Shell::new(&directory);
+    let shell = shell.variable("ZNODE", znodefs_tests::binary("znode").display());
+    let printed = shell.sh("$ZNODE ensemble init prod zk1 zk2 zk3").ok();
+    for text in [printed, read("README.md"), read("docs/production.md")] {
+        assert!(text.contains(RULE), "{text}");
+    }
+}

@@ -6,6 +6,7 @@ use znodefs::wire::role::Role;
 
 use super::administrator::{Lifetime, say, say_join};
 use crate::cli::failure::{Failure, print_message};
+use crate::cli::output::shell_word;
 use crate::cli::setup::authority::{Authority, Claims, first_generation};
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
@@ -21,7 +22,8 @@ use crate::cli::setup::roster::{Ports, Roster};
 Example:
   znode ensemble init prod zk1 zk2 zk3
   ssh root@zk1 znode ensemble join - < prod/zk1.bundle      and zk2, zk3
-  ZNODE_CONFIG=prod/client.conf znode ensemble status")]
+  ZNODE_CONFIG=prod/client.conf znode ensemble status
+  ZNODE_CONFIG=prod/client.conf znode access /shared --read all --write writers")]
 pub struct InitCommand {
     /// Directory to create
     #[arg(value_name = "DIR")]
@@ -63,6 +65,12 @@ impl InitCommand {
         }
         let shown = self.directory.display();
         say(format!("created {shown}: keep it private, and back it up. Start all replicas:"))?;
-        self.replicas.iter().try_for_each(|name| say_join(&directory, name))
+        self.replicas.iter().try_for_each(|name| say_join(&directory, name))?;
+        let [shown, settings] = [self.directory.clone(), self.directory.join("client.conf")]
+            .map(|path| shell_word(&path.to_string_lossy()));
+        say("Create a directory that hosts share. Without a rule, mode 600 excludes other hosts:")?;
+        say(format!("  ZNODE_CONFIG={settings} znode access /shared --read all --write writers"))?;
+        say("Add each host, with --write if it changes files:")?;
+        say(format!("  znode ensemble add {shown} HOST --write"))
     }
 }
