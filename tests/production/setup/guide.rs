@@ -1,4 +1,4 @@
-//! Runs `docs/production.md` as it is printed.
+//! Runs `docs/production.md` and `docs/administration.md` as they are printed.
 //!
 //! `HOST$ ` precedes a command, and `…` stands for the rest of its output. A command that ends with
 //! `# waits` runs until the next one, below which the rest of its output stands. One that
@@ -102,7 +102,7 @@ pub fn follow(machines: &Machines, page: &str) {
 
 #[test]
 fn the_page_on_production_works_as_printed() {
-    let page = read("docs/production.md");
+    let page = read("docs/production.md") + &read("docs/administration.md");
     let Some(machines) = Machines::boot(&HOSTS) else { return };
     follow(&machines, &page);
     machines.sh("web2", "znode get /secrets/token").fails("not permitted");
