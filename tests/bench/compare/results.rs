@@ -131,7 +131,8 @@ impl Results {
                 })
             });
             let ratio = own?.median / other?.median;
-            Some(if unit == Unit::PerSecond { ratio } else { ratio.recip() })
+            let ratio = if unit == Unit::PerSecond { ratio } else { ratio.recip() };
+            ratio.is_finite().then_some(ratio)
         };
         let ratios: Vec<f64> = (1..=self.round).filter_map(ratio).collect();
         match Spread::of_median(ratios.iter().copied()) {
