@@ -18,7 +18,7 @@ impl Authority {
         let mut params = CertificateParams::new(Vec::new()).expect("no names are required");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().expect("a key");
+        let key = new_key();
         let pem = params.self_signed(&key).expect("a certificate").pem();
         Authority { issuer: Issuer::new(params, key), pem }
     }
@@ -55,7 +55,7 @@ impl Authority {
         let mut params = CertificateParams::new(vec![host.to_string()]).expect("a host's name");
         change(&mut params);
         params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().expect("a key");
+        let key = new_key();
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         format!("{}{}", key.serialize_pem(), certificate.pem())
     }
@@ -87,4 +87,9 @@ pub fn replace(path: &Path, text: &str) {
     let beside = path.with_extension("new");
     std::fs::write(&beside, text).expect("a file in a fresh directory");
     std::fs::rename(&beside, path).expect("a rename within one directory");
+}
+
+/// Returns a key on the curve that `znode ensemble` uses.
+fn new_key() -> KeyPair {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key")
 }

@@ -13,13 +13,18 @@ use super::*;
 
 type Change = fn(&mut CertificateParams);
 
+/// Returns a key on the only curve of the fast path.
+fn new_key() -> KeyPair {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()
+}
+
 /// Returns whether the fast path and whether OpenSSL accept a client's certificate.
 fn verdicts(of_authority: Change, of_client: Change, has_other_signer: bool) -> [bool; 2] {
     let mut authority = CertificateParams::default();
     authority.distinguished_name.push(DnType::CommonName, "authority");
     authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     of_authority(&mut authority);
-    let [key, other, own] = [(); 3].map(|()| KeyPair::generate().unwrap());
+    let [key, other, own] = [(); 3].map(|()| new_key());
     let trusted = authority.self_signed(&key).unwrap();
     let mut client = CertificateParams::new(["web1".to_string()]).unwrap();
     client.key_usages = vec![DigitalSignature];

@@ -10,7 +10,7 @@ use rcgen::{
     SigningKey,
 };
 
-use super::{Side, compare};
+use super::{Side, compare, new_key};
 use crate::tls::subject::elements;
 
 const ROUNDS: usize = 4000;
@@ -116,7 +116,7 @@ fn originals(key: &KeyPair) -> [Value; 2] {
     holder.key_usages = vec![DigitalSignature];
     holder.extended_key_usages = vec![ClientAuth, ServerAuth];
     let trusted = authority.self_signed(key).unwrap();
-    let holder = holder.signed_by(&KeyPair::generate().unwrap(), &Issuer::new(authority, key));
+    let holder = holder.signed_by(&new_key(), &Issuer::new(authority, key));
     [trusted, holder.unwrap()].map(|it| Value::decode_all(it.der()).unwrap()[0].parts[0].clone())
 }
 
@@ -124,7 +124,7 @@ fn originals(key: &KeyPair) -> [Value; 2] {
 fn the_fast_path_accepts_no_altered_certificate_that_openssl_rejects() {
     let seed = std::env::var("ZNODEFS_SEED").map_or(0, |seed| seed.parse().unwrap());
     let random = &mut Rng::with_seed(seed);
-    let key = KeyPair::generate().unwrap();
+    let key = new_key();
     let originals = originals(&key);
     let (mut accepted, mut rejected) = (0, 0);
     for round in 0..ROUNDS {
