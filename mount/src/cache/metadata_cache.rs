@@ -171,6 +171,12 @@ impl MetadataCache {
         self.directories.peek(directory)?.entries.get(name)?.as_deref()
     }
 
+    /// Returns whether the cached names of a znode's directory include it.
+    pub(super) fn lists(&self, znode: &str) -> bool {
+        let (directory, name) = place(znode);
+        self.directories.peek(directory).is_some_and(|known| known.entries.contains_key(name))
+    }
+
     fn slot(&mut self, znode: &str) -> Option<&mut Option<Box<Entry>>> {
         let (directory, name) = place(znode);
         self.directories.peek_mut(directory)?.entries.get_mut(name)

@@ -22,6 +22,10 @@ use crate::tree::Content;
 /// The number of absent znodes to remember.
 const ABSENT_MAX: Limit = Limit::new(8192, 1);
 
+/// How long an absence counts as current if the creation of an unreadable znode has no event. That
+/// is rare, whereas programs look for missing names all the time.
+const ABSENCE_VALIDITY: Duration = Duration::from_secs(10);
+
 pub(crate) struct ReplyCache {
     pub(super) journal: Journal,
     pub(super) metadata: MetadataCache,
@@ -136,11 +140,11 @@ impl ReplyCache {
     }
 
     /// Returns whether a znode's absence is cached. If the server does not report the creation of a
-    /// znode that the mount may not read, an absence expires like an ACL.
+    /// znode that the mount may not read, an absence expires, and ends when a listing has the name.
     pub(super) fn lacks(&self, znode: &str) -> bool {
         self.absent.peek(znode).is_some_and(|&(as_of, seen)| {
-            (self.has_all_events() || self.now < seen + ACL_VALIDITY)
-                && self.is_still_absent(as_of, znode)
+            let is_recent = || self.now < seen + ABSENCE_VALIDITY && !self.metadata.lists(znode);
+            (self.has_all_events() || is_recent()) && self.is_still_absent(as_of, znode)
         })
     }
 

@@ -22,10 +22,15 @@ fn a_private_file_is_refused_and_not_missing(server: &mut dyn Server) {
         owner.sh(&format!("umask 077; echo secret > {name}")).ok();
         other.sh(&format!("sync -d .; cat {name}")).fails("Permission denied");
     }
+    other.sh("cat d/listed").fails("No such file");
+    owner.sh("umask 077; echo secret > d/listed").ok();
+    let is_listed = || other.sh("ls d").ok().contains("listed");
+    wait_until("it is listed", Duration::from_secs(20), is_listed);
+    other.sh("cat d/listed").fails("Permission denied");
     other.sh("cat d/later").fails("No such file");
     owner.sh("umask 077; mkdir d/later").ok();
     let is_refused = || other.sh("cat d/later").output().contains("Permission denied");
-    wait_until("it is refused without a sync", Duration::from_secs(20), is_refused);
+    wait_until("it is refused without a sync", Duration::from_secs(30), is_refused);
 }
 
 on_every_server![steady; a_private_file_is_refused_and_not_missing];
