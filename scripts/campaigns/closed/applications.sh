@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154,SC2317 # scripts/campaigns/applications sets the variables, and its `check` calls the functions
-# Sourced by scripts/campaigns/applications. Follows docs/applications.md and docs/migration.md on a closed ensemble.
+# Sourced by scripts/campaigns/applications. Follows docs/applications.md, docs/migration.md and docs/clients.md on a closed ensemble.
 
 replicas=(127.0.0.11 127.0.0.12 127.0.0.13)
 closed=$directory/closed
@@ -179,4 +179,31 @@ migration() {
     check "migration: a rule is set" 10 as admin access /app --write app
     check "migration: its host writes" 10 as app set /app/password new
     check "migration: the reader is excluded" 10 denied reader get /app/password
+}
+
+libraries() {
+    local jars page=$PWD/docs/clients.md work=$closed/app1/examples
+    jars=$(zookeeper_jars current)
+    command -v go >/dev/null || debian_packages golang-go
+    python_packages "$(grep --only-matching 'kazoo==[0-9.]*' "$page")"
+    add_host app1 --group app
+    as admin access /app --read all --write app >/dev/null 2>&1
+    mkdir "$work"
+
+    # save LANGUAGE FILE: saves an example, with the addresses and files of this ensemble.
+    save() {
+        local number edits=(-e "s|/etc/znodefs|$closed/app1&|g")
+        for number in 1 2 3; do edits+=(-e "s|zk$number:2281|${replicas[number - 1]}:$port|"); done
+        sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/p" "$page" | sed -e '1d; $d' "${edits[@]}" >"$work/$2"
+    }
+    # prints LANGUAGE COMMAND…: whether the command prints the line that the page shows.
+    prints() { env --chdir "$work" timeout 300 "${@:2}" | diff - <(grep "^/app/job-.* from $1\$" "$page"); }
+    save python example.py
+    save java Example.java
+    save go main.go
+    check "libraries: the example in Python runs" 0 prints Python "$PWD/target/python/bin/python3" example.py
+    check "libraries: the example in Java runs" 0 prints Java "${jvm[@]}" -cp "$jars" Example.java
+    check "libraries: Go has a module" 0 env --chdir "$work" go mod init example
+    check "libraries: Go has the library" 0 env --chdir "$work" go get "$(grep --only-matching 'github.com/go-zookeeper/zk@v[0-9.]*' "$page")"
+    check "libraries: the example in Go runs" 0 prints Go go run .
 }
