@@ -132,7 +132,7 @@ impl ReplyCache {
     /// Caches that a lookup requested at `asked` has found no znode.
     pub(super) fn keep_absent(&mut self, asked: Moment, znode: &str) {
         if self.is_still_absent(asked, znode) {
-            // An answer from this cache is no newer than its entry.
+            // An answer from this cache keeps the age of its entry.
             let known = self.absent.peek(znode).filter(|_| self.lacks(znode));
             let seen = known.map_or(self.now, |(_, seen)| *seen);
             self.absent.put(znode.into(), (self.journal.now(), seen));

@@ -1,5 +1,5 @@
-//! The files that lack data which this mount has dropped, and that nobody has written since. Such a
-//! file must not replace another: `gen > t && mv t f` would publish a part, or nothing. No I/O.
+//! The files that lack data which this mount has dropped, until they are written again. Such a file
+//! must not replace another: `gen > t && mv t f` would publish a part, or nothing. No I/O.
 
 use std::num::NonZeroUsize;
 

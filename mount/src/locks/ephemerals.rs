@@ -35,7 +35,7 @@ pub(crate) struct Ephemerals {
 pub(crate) struct Ephemeral {
     /// The path without the counter of `@seq`.
     pub requested: String,
-    /// With `@pid=N` or `@fd`, the registry's entry. Once that has ended, nobody misses the file.
+    /// With `@pid=N` or `@fd`, the registry's entry. Once that has ended, no loss is reported.
     pub lock: Option<LockId>,
 }
 

@@ -47,7 +47,7 @@ pub(super) fn is_area(fs: &Filesystem, directory: u64) -> bool {
     fs.cache.inodes().get(directory).is_some_and(|it| is_lock_area(&it.znode.acl))
 }
 
-/// Returns whether a caller's exclusive creation in a lock area is a lock. It is none for commands
+/// Returns whether a caller's exclusive creation in a lock area is a lock. It is not for commands
 /// such as `mkdir -p`, which accept an existing name.
 pub(super) async fn takes_lock(caller: Caller) -> bool {
     caller.inspect(Caller::program).await != Program::Idempotent

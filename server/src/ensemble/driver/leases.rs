@@ -65,7 +65,7 @@ pub(super) struct LeaseTimer {
     interval_ms: u64,
     /// `None` while the member does not serve clients.
     last_ms: Option<u64>,
-    /// Until when a missing confirmation is no reason to disconnect clients.
+    /// Until when clients stay connected without a confirmation.
     excused_until_ms: u64,
 }
 
