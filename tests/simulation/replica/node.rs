@@ -32,12 +32,22 @@ pub struct Served {
     pub has_waited: bool,
     /// While the member does not serve, the number of bytes that it had produced until then.
     pub sendable: Option<u64>,
+    /// When the client's last bytes arrived, in microseconds. `None` while it waits for the reply to
+    /// its connect request, and so cannot ping.
+    pub heard_us: Option<u64>,
 }
 
 impl Served {
     pub fn new(client: ClientConnection) -> Served {
-        let held = Vec::new();
-        Served { client, is_new: true, planned: false, held, has_waited: false, sendable: None }
+        Served {
+            client,
+            is_new: true,
+            planned: false,
+            held: Vec::new(),
+            has_waited: false,
+            sendable: None,
+            heard_us: None,
+        }
     }
 }
 

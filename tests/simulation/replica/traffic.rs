@@ -33,8 +33,10 @@ impl World {
 
     fn node_hears(&mut self, node: usize, connection: usize, mut payload: Vec<u8>) {
         let (life, mutation) = (self.nodes[node].incarnation, self.plan.mutation);
+        let now = self.agenda.now();
         let Some(process) = self.process(node, life) else { return };
         if let Some(served) = process.clients.get_mut(&connection) {
+            served.heard_us = (!served.is_new).then_some(now);
             if let Some(mutation) = mutation {
                 let read_only = process.service.status.borrow().read_only;
                 match served.is_new {
@@ -46,7 +48,7 @@ impl World {
             let session_id = served.client.connection().outbox().session_id;
             let serving = process.serving;
             if serving {
-                self.invariants.sessions.touched(session_id, self.agenda.now());
+                self.invariants.sessions.touched(session_id, now);
             }
             return self.serve(node, life, connection);
         }

@@ -2,7 +2,7 @@
 //! closes them a third of the session timeout after it last heard from another member.
 
 use znodefs::wire::xid;
-use znodefs_server::harness::{Clock, CoreEvent, MemberEvent, Phase, PortEvent};
+use znodefs_server::harness::{CoreEvent, MemberEvent, Phase, PortEvent};
 
 use super::sessions::{DRIFT_PER_MILLE, ROUNDING_US};
 use super::violation;
@@ -54,17 +54,17 @@ impl World {
             has_reply |= !rest.starts_with(&xid::NOTIFICATION.to_be_bytes());
             frames = rest.get(u32::from_be_bytes(*length) as usize..).unwrap_or_default();
         }
-        let process = self.nodes[node].process.as_ref().filter(|_| has_reply);
-        let Some(served) = process.and_then(|one| one.clients.get(&connection)) else { return };
-        let connection = served.client.connection();
-        let outbox = connection.outbox();
+        let process = self.nodes[node].process.as_mut().filter(|_| has_reply);
+        let Some(served) = process.and_then(|one| one.clients.get_mut(&connection)) else { return };
+        let outbox = served.client.connection().outbox();
         let (session_id, timeout_ms, read_only) =
             (outbox.session_id, outbox.timeout_ms, outbox.read_only);
         drop(outbox);
-        // A client that has stopped pinging may still get the replies to its old requests.
-        let silence_ms = self.nodes[node].clock.monotonic_ms() - connection.last_heard.get();
+        // A client that hangs may still get the replies to its old requests. The member's own time of
+        // the last request does not tell: it is when the request was decoded, which may be much later.
+        let now = self.agenda.now();
+        let silence_ms = (now - *served.heard_us.get_or_insert(now)) / 1_000;
         if !read_only && silence_ms < timeout_ms / 2 {
-            let now = self.agenda.now();
             let check = self.invariants.sessions.replied(session_id, timeout_ms, node, now);
             self.check(check);
         }
