@@ -9,8 +9,8 @@ use crate::step::{Start, Step};
 
 #[derive(Default)]
 pub struct Dentries {
-    /// The descriptors that were opened before the replay of a remote rename, which replaces their
-    /// dentry.
+    /// The descriptors that were opened before the replay of a remote creation or rename, which
+    /// replaces their dentry.
     dropped: BTreeSet<usize>,
     outdated: BTreeMap<usize, Accepted>,
 }

@@ -72,14 +72,18 @@ impl Host {
     pub fn settle(&self) {
         self.sync();
         wait_until("the changes are reported", LIMIT, || {
-            let stats = self.status("stats");
-            let queued = stats.lines().find_map(|line| line.strip_prefix("queued_changes "));
-            if queued.is_none() {
-                // Version 0.4 does not count them.
+            let is_replaying = self.is_replaying();
+            if is_replaying.is_none() {
                 pause(Duration::from_millis(50));
             }
-            queued.is_none_or(|count| count == "0")
+            is_replaying != Some(true)
         });
+    }
+
+    /// Returns whether remote changes wait for their replay. Version 0.4 does not count them.
+    pub fn is_replaying(&self) -> Option<bool> {
+        let stats = self.status("stats");
+        stats.lines().find_map(|line| Some(line.strip_prefix("queued_changes ")? != "0"))
     }
 
     pub fn mend(&mut self) {

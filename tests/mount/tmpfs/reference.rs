@@ -81,6 +81,11 @@ impl Reference {
         self.has_left(inode) && self.path(inode).is_some()
     }
 
+    /// Returns the inodes that the last step has created or renamed.
+    pub fn newly_named(&self) -> impl Iterator<Item = u64> {
+        self.tree.keys().copied().filter(|it| !self.before.contains_key(it) || self.has_left(*it))
+    }
+
     /// Returns whether the last step has left all names, modes, owners and lengths as they were.
     pub fn is_unchanged(&self) -> bool {
         let shown = |(path, it): &(String, Metadata)| (path.clone(), it.mode(), it.uid(), it.len());

@@ -1,5 +1,6 @@
 //! One sequence: makes each step on tmpfs and on a mount, and stops at the first difference.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -37,6 +38,8 @@ pub struct Run<'a> {
     /// The steps so far.
     pub steps: Vec<Step>,
     identities: Identities,
+    /// The host that has last created or renamed each inode.
+    named_by: BTreeMap<u64, usize>,
     /// `None` while a mount restarts.
     twins: [Option<Twins>; HOSTS],
     top: TempDir,
@@ -52,8 +55,8 @@ impl Run<'_> {
         fs::create_dir(&on_mount).expect("a directory on the mount");
         let share = |top: &Path| fs::set_permissions(top, PermissionsExt::from_mode(0o777));
         share(top.path()).and(share(&on_mount)).expect("a mode");
-        let (reference, steps, identities, twins) = Default::default();
-        let mut run = Run { reference, steps, identities, twins, top, fleet };
+        let (reference, steps, identities, named_by, twins) = Default::default();
+        let mut run = Run { reference, steps, identities, named_by, twins, top, fleet };
         (0..HOSTS).for_each(|host| run.start_programs(host));
         run.read_tmpfs();
         run
@@ -122,6 +125,7 @@ impl Run<'_> {
         // Only the one step after a rename may race with its replay.
         let follows_rename = self.reference.tree.keys().any(|it| self.reference.was_renamed(*it));
         self.read_tmpfs();
+        self.named_by.extend(self.reference.newly_named().map(|inode| (inode, host)));
         for (number, host) in self.fleet.hosts.iter().enumerate() {
             if !host.is_cut && (self.identities.end_instant(number) || follows_rename) {
                 host.settle();
@@ -171,18 +175,17 @@ impl Run<'_> {
 
     fn call(&mut self, step: &Step) -> Result<(), End> {
         let starts: Vec<_> = step.paths().filter_map(|it| self.inode_at(step.host, it.0)).collect();
+        let is_replaying = step.closed_descriptor().is_some()
+            && self.fleet.hosts[step.host].is_replaying() != Some(false);
         let Twins { on_tmpfs, on_mount, watchers, dentries, held } =
             self.twins[step.host].as_mut().expect("twins");
         let (expected, mut found) = (on_tmpfs.call(step), on_mount.call(step));
         if expected.is_ok() {
-            let is_renamed = step
-                .paths()
-                .filter_map(|it| on_tmpfs.inode(it))
-                .any(|it| self.reference.was_renamed(it));
-            let is_remote =
-                self.steps.iter().nth_back(1).is_some_and(|last| last.host != step.host);
-            // A host with watchers has waited for the replay.
-            let old_name = dentries.call(step, is_renamed && is_remote && watchers.is_empty());
+            let slot = step.closed_descriptor();
+            let opened = slot.and_then(|slot| on_tmpfs.inode((Start::Descriptor(slot), "")));
+            let named_by = opened.and_then(|inode| self.named_by.get(&inode));
+            let is_foreign = named_by.is_some_and(|host| *host != step.host);
+            let old_name = dentries.call(step, is_replaying && is_foreign);
             watchers.iter_mut().for_each(|watcher| watcher.old_name = old_name);
         }
         if step.is("write append create fwrite truncate start-writer") && expected.is_ok() {
