@@ -3,7 +3,7 @@
 //!
 //! `scripts/bench failover [--rounds N]`
 //!
-//! `znoded` and etcd have their default timeouts, and Debian's ZooKeeper those of its sample
+//! `znoded` and etcd have their default timeouts, and ZooKeeper those of its sample
 //! configuration. ZooKeeper does not wait for its disk (`forceSync=no`) and so has an advantage,
 //! except with slow disks, where each `fsync` of all servers takes a second. etcd calls the kernel
 //! directly, so its disk cannot be slowed down. `bad_disks` adds a table of other faults.

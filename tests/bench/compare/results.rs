@@ -13,8 +13,9 @@ use crate::compare::failures::Timeline;
 use crate::compare::system::System;
 use crate::compare::{Settings, machine, plots};
 
-/// The page of the guide, and the line that ends a table in it.
+/// The page of the guide, and the lines around the table in it.
 const PAGE: &str = "docs/performance.md";
+const START: &str = "<!-- results: scripts/bench compare --update-docs -->";
 const END: &str = "<!-- end of results -->";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -213,6 +214,8 @@ impl Results {
                 settings.sync_delay_ms
             );
         }
+        let transport = if settings.has_tls { "TLS with certificates" } else { "no TLS" };
+        let _ = writeln!(text, "- clients and servers use {transport}");
         let limits: Vec<String> = self
             .generator
             .iter()
@@ -269,25 +272,21 @@ impl Results {
             "written: compare.md, compare.csv, throughput.svg and failures.svg in {}",
             directory.display()
         );
-        match (update_docs, settings.has_tls) {
-            (false, _) => Ok(()),
-            (true, true) => update_page("compare --tls", &text),
-            (true, false) => {
-                draw(source_directory().join("docs/images"))?;
-                update_page("compare", &text)
-            }
+        if update_docs {
+            draw(source_directory().join("docs/images"))?;
+            update_page(&text)?;
         }
+        Ok(())
     }
 }
 
-fn update_page(command: &str, results: &str) -> Result<()> {
+fn update_page(results: &str) -> Result<()> {
     let path = source_directory().join(PAGE);
     let page = fs::read_to_string(&path)?;
-    let (start, end) = (&format!("<!-- results: scripts/bench {command} --update-docs -->"), END);
     let (before, rest) =
-        page.split_once(start).with_context(|| format!("no '{start}' in {PAGE}"))?;
-    let (_, after) = rest.split_once(end).with_context(|| format!("no '{end}' in {PAGE}"))?;
-    fs::write(&path, format!("{before}{start}\n\n{results}\n{end}{after}"))?;
+        page.split_once(START).with_context(|| format!("no '{START}' in {PAGE}"))?;
+    let (_, after) = rest.split_once(END).with_context(|| format!("no '{END}' in {PAGE}"))?;
+    fs::write(&path, format!("{before}{START}\n\n{results}\n{END}{after}"))?;
     println!("updated: {PAGE}");
     Ok(())
 }
