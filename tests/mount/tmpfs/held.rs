@@ -19,6 +19,8 @@ pub struct History {
     pub successors: Vec<u64>,
     /// The lengths of the values that a reading descriptor may hold.
     lengths: BTreeSet<u64>,
+    /// Whether the current step uses the file of a reading descriptor, on that descriptor's host.
+    is_used: bool,
 }
 
 #[derive(Default)]
@@ -56,7 +58,7 @@ impl Held {
         reference: &Reference,
         inode_at: impl Fn((Start, &str)) -> Option<u64>,
     ) {
-        let Some(path @ (from, _)) = step.paths().next() else { return };
+        let Some((from, _)) = step.paths().next() else { return };
         let length = |inode| reference.tree.get(&inode).map(|(_, it)| it.len());
         let taken = step.closed_descriptor().map(Start::Descriptor);
         if let Some(start) = taken.or(step.is("chdir fchdir").then_some(Start::WorkingDirectory)) {
@@ -69,12 +71,20 @@ impl Held {
             }
         } else if let Some(history) = self.0.get_mut(&from).filter(|_| step.is("fread")) {
             history.lengths = [found.text.len() as u64].into();
-        } else if step.is("stat lstat fstat read map mapped") {
-            // The mount gives a reader a newer value when its program looks at the file.
-            let file = inode_at(path);
-            for history in self.0.values_mut().filter(|it| Some(it.inode) == file) {
-                let is_reader = !history.lengths.is_empty();
-                history.lengths.extend(length(history.inode).filter(|_| is_reader));
+        }
+        let files: Vec<u64> = step.paths().filter_map(inode_at).collect();
+        for history in self.0.values_mut().filter(|it| files.contains(&it.inode)) {
+            history.is_used = !history.lengths.is_empty();
+        }
+    }
+
+    /// Ends a step. The mount may give a reader a newer value whenever its host uses the file.
+    pub fn end_step(&mut self, reference: &Reference) {
+        for history in self.0.values_mut() {
+            if std::mem::take(&mut history.is_used) {
+                let trees = [&reference.before, &reference.tree];
+                let found = trees.into_iter().filter_map(|tree| tree.get(&history.inode));
+                history.lengths.extend(found.map(|(_, it)| it.len()));
             }
         }
     }

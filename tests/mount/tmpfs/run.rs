@@ -74,6 +74,7 @@ impl Run<'_> {
         self.reference.update(self.top.path(), self.fleet.hosts.each_ref().map(|it| it.is_cut));
         let all = self.fleet.hosts.iter().zip(self.twins.iter_mut().flatten());
         for (host, Twins { on_tmpfs, dentries, held, .. }) in all {
+            held.end_step(&self.reference);
             if host.is_cut {
                 held.miss(&self.reference);
             }
