@@ -3,6 +3,7 @@
 //! control.
 
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +14,9 @@ use znodefs_tests::deadline::pause;
 use znodefs_tests::narrow_link::NarrowLink;
 use znodefs_tests::network::CLIENTS;
 use znodefs_tests::zookeeper::Java;
-use znodefs_tests::{Deadline, Ensemble, Feature, Mount, Network, WireClient, wait_until};
+use znodefs_tests::{
+    Deadline, Directory, Ensemble, Feature, Mount, Network, Process, WireClient, binary, wait_until,
+};
 
 use crate::load::{client_of, create};
 
@@ -79,15 +82,37 @@ impl Sites {
         let network = self.ensemble.network().expect("a network");
         loop {
             let mount = network.on(site, || Mount::of(servers, &[]));
-            let connections = self.ensemble.word(member, "cons").unwrap_or_default();
             mount.sh(&format!("mkdir {name}@eph")).ok();
-            let mut client = WireClient::connect(&self.ensemble.address(member));
-            let owner = client.stat(&format!("/{name}")).map(|stat| stat.ephemeral_owner);
-            if owner.is_some_and(|owner| connections.contains(&format!("sid={owner}"))) {
+            if self.has_owner_of(member, &format!("/{name}")) {
                 return mount;
             }
             mount.sh(&format!("rmdir {name}")).ok();
         }
+    }
+
+    /// Returns a `znode lock` beside the distant member that runs its command, and is connected there.
+    fn distant_job(&self, directory: &Directory) -> Process {
+        let network = self.ensemble.network().expect("a network");
+        let mut command = Command::new(binary("znode"));
+        command.args(["--servers", &self.ensemble.connect_string(), "lock", "/job", "--"]);
+        command.args(["sh", "-c", "echo runs; exec sleep 600"]);
+        loop {
+            let log = directory.join(format!("job-{}", fastrand::u64(..)));
+            let mut job = network.on(DISTANT, || Process::spawn(&mut command, &log));
+            wait_until("the job runs", TRANSFER_LIMIT, || job.log_text().contains("runs"));
+            let mut client = WireClient::connect(&self.ensemble.address(DISTANT));
+            if self.has_owner_of(DISTANT, &format!("/job/{}", client.children("/job")[0])) {
+                return job;
+            }
+            job.terminate(TRANSFER_LIMIT);
+        }
+    }
+
+    /// Returns whether the session of an ephemeral znode is connected to `member`.
+    fn has_owner_of(&self, member: u8, path: &str) -> bool {
+        let connections = self.ensemble.word(member, "cons").unwrap_or_default();
+        let stat = WireClient::connect(&self.ensemble.address(member)).stat(path);
+        stat.is_some_and(|stat| connections.contains(&format!("sid={}", stat.ephemeral_owner)))
     }
 
     /// Connects to one member, with a timeout of ten seconds.
@@ -165,6 +190,8 @@ fn voter_behind_a_full_link(servers: Servers) {
     let Some(mut sites) = Sites::start(servers, DISTANT) else { return };
     sites.let_distant_member_lead(false);
     let holder = sites.holder(DISTANT, &sites.ensemble.connect_string(), DISTANT, "lock");
+    let directory = Directory::new();
+    let mut job = (servers == Servers::Znoded).then(|| sites.distant_job(&directory));
     // It knows no other member, and so may lose its session, but must not believe in it then.
     let bound = sites.client(DISTANT);
     let created = bound.create("/bound", None, Acl::open(), CreateMode::Ephemeral);
@@ -188,7 +215,8 @@ fn voter_behind_a_full_link(servers: Servers) {
     assert_eq!(sites.runtime.block_on(writes).expect("a task"), 35);
     sites.ensemble.wait_until_serving(DISTANT);
     holder.sh("rmdir lock").ok();
-    if servers == Servers::Znoded {
+    if let Some(job) = &mut job {
+        assert_eq!(job.exit_status(), None, "{}", job.log_text());
         let log = sites.ensemble.log_text(leader);
         assert!(log.contains("lagged behind the quorum"), "{log}");
         assert!(sites.ensemble.log_text(DISTANT).contains("lost quorum connection"));
