@@ -5,13 +5,14 @@
 //! here LEADERINFO); the follower, if f.p < e', makes f.p = e' and acknowledges with f.a and its
 //! history (ACK-E, here ACKEPOCH with currentEpoch and the last zxid). The election should already
 //! have found the longest history: a leader does not count the promise of a follower with a longer
-//! one, and steps down if the others are no quorum.
+//! one, and steps down if the others are no quorum or their promises are late.
 //!
 //! The leader writes its own promise while its followers write theirs. If it crashes before that is
 //! durable, it may propose the same epoch again, of which no history exists yet.
 
 use znodefs_wire::Epoch;
 
+use super::disk_faults::election_sync_limit_ms;
 use super::effect::Effect;
 use super::event::PeerConnectionId;
 use super::follower::{Follower, FollowerPhase};
@@ -152,7 +153,7 @@ impl Leader {
         if self.is_counted(sid) && handler_is_ahead(state, &self.learners[&connection]) {
             // It may be unable to lead, for example because its quorum port is blocked.
             return match self.may_reach_quorum(state) {
-                true => Next::Stay,
+                true => self.try_finish_discovery(state),
                 false => Next::Look("follower has a more recent history"),
             };
         }
@@ -183,13 +184,31 @@ impl Leader {
         })
     }
 
+    /// Returns when to stop waiting for promises, if a quorum has answered and one of its voters is
+    /// ahead. That voter can lead this quorum, whereas a missing promise may wait for a disk that hangs.
+    /// A replica defers only once, since that voter may be unable to lead.
+    fn deferral_time(&self, state: &ZabState) -> Option<u64> {
+        let answered = |id| {
+            let handler = self.handler(id).filter(|it| !it.observer && self.is_counted(id));
+            handler.filter(|it| it.phase == HandlerPhase::Waiting)
+        };
+        let has_answered = |id| self.promises.contains(&id) || answered(id).is_some();
+        let answers = self.learners.values().filter_map(|it| answered(it.sid));
+        let ahead =
+            answers.filter(|it| handler_is_ahead(state, it)).map(|it| it.promise_ms).max()?;
+        let defers = !state.has_deferred && state.quorum.has_quorum(has_answered);
+        defers.then(|| state.now + election_sync_limit_ms(ahead))
+    }
+
     /// Begins synchronization once a quorum has promised the epoch. The leader's history becomes
     /// the initial history of the epoch.
     fn try_finish_discovery(&mut self, state: &mut ZabState) -> Next {
         let is_promised = state.quorum.has_quorum(|id| self.promises.contains(&id));
         if self.phase != LeaderPhase::EpochAcks || !is_promised {
+            self.defer_at = self.defer_at.or_else(|| self.deferral_time(state));
             return Next::Stay;
         }
+        self.defer_at = None;
         let ticket = state.adopt_epoch(self.epoch);
         self.phase = LeaderPhase::Synchronization(ticket);
         self.deadline = state.now + state.settings.init_limit_ms();

@@ -9,9 +9,11 @@ use super::leader::{Leader, LeaderPhase, LearnerHandler, Next};
 use super::state::ZabState;
 use super::{Role, Zab};
 
-/// The time limit for a newly elected leader's `fdatasync`, before the allowance for the other
-/// voters' disks is added.
-const CANDIDATE_SYNC_MS: u64 = 500;
+/// Returns how long an election waits for a disk that it can do without, if other voters have synced
+/// within `others_ms`.
+pub(super) fn election_sync_limit_ms(others_ms: u64) -> u64 {
+    500 + 2 * others_ms
+}
 
 /// The most bytes by which the disk of a leader may be behind the commits.
 const LEADER_LAG_MAX: usize = 32 << 20;
@@ -33,7 +35,7 @@ impl Leader {
         };
         let speed = |id| self.handler(id).filter(waits).map(|one| Reverse(one.promise_ms));
         let Reverse(others_ms) = state.quorum.reached_by_quorum(speed)?;
-        Some(CANDIDATE_SYNC_MS + 2 * others_ms)
+        Some(election_sync_limit_ms(others_ms))
     }
 }
 

@@ -63,6 +63,8 @@ pub(super) struct Leader {
     pub(super) genesis: bool,
     pub(super) infos: BTreeMap<ServerId, LearnerInfo>,
     pub(super) promises: BTreeSet<ServerId>,
+    /// When it steps down for a voter with a more recent history, unless a quorum has promised.
+    pub(super) defer_at: Option<u64>,
     pub(super) learners: BTreeMap<PeerConnectionId, LearnerHandler>,
     /// Replicas whose last notification did not support this leader while it waited for them.
     pub(super) disloyal: BTreeSet<ServerId>,
@@ -200,6 +202,7 @@ impl Leader {
             genesis: false,
             infos: BTreeMap::new(),
             promises: BTreeSet::new(),
+            defer_at: None,
             learners: BTreeMap::new(),
             disloyal: BTreeSet::new(),
             deadline: state.now + state.discovery_ms(),

@@ -28,8 +28,8 @@ const RETRY_MS: u64 = 20;
 impl Leader {
     /// Returns the time at which [`Leader::tick`] is due.
     pub(super) fn deadline(&self) -> u64 {
-        let retire_at = self.retire_at.unwrap_or(u64::MAX);
-        self.ping_at.min(self.deadline).min(retire_at).min(self.hand_over_at.unwrap_or(u64::MAX))
+        let planned = [self.retire_at, self.hand_over_at, self.defer_at];
+        planned.into_iter().flatten().fold(self.ping_at.min(self.deadline), u64::min)
     }
 
     /// Pings the learners at least twice per tick and checks all timeouts.
@@ -42,6 +42,10 @@ impl Leader {
                 }
                 _ => "no quorum synchronized within initLimit",
             });
+        }
+        if self.defer_at.is_some_and(|at| at <= state.now) {
+            state.has_deferred = true;
+            return Next::Look("follower has a more recent history");
         }
         if self.ping_at <= state.now {
             let interval_ms = match self.learners.is_empty() {

@@ -60,6 +60,8 @@ pub(super) struct ZabState {
     pub(super) elections: u32,
     /// Whether too few voters connected to it as their leader since it last served clients.
     pub(super) was_not_reached: bool,
+    /// Whether it has stopped waiting for promises as a leader since it last served clients.
+    pub(super) has_deferred: bool,
     /// Sessions active here since the last ping, with their timeouts.
     pub(super) touched: BTreeMap<SessionId, i32>,
     /// The token of the next sync, if that need not wait for proposals.
@@ -103,6 +105,7 @@ impl ZabState {
             continuity: Continuity::default(),
             elections: 0,
             was_not_reached: false,
+            has_deferred: false,
             touched: BTreeMap::new(),
             vouched: None,
             syncs: VecDeque::new(),
@@ -324,6 +327,7 @@ impl ZabState {
         self.continuity.begin(epoch, predecessor);
         self.elections = 0;
         self.was_not_reached = false;
+        self.has_deferred = false;
         self.effects.push(Effect::StartServing { leader, epoch });
     }
 

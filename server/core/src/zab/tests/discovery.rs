@@ -156,6 +156,57 @@ fn a_leader_steps_down_if_a_follower_has_a_more_recent_history() {
     }
 }
 
+/// Elects replica 5 of five, and lets the voters 1 to 3 connect. Returns the ticket of its promise.
+fn elect_among_five(replica: &mut Replica, round: u64) -> DiskTicket {
+    let vote = Vote { epoch: Epoch(1), zxid: zxid(1, 3), leader: server(5) };
+    let mut effects = Vec::new();
+    for id in [1, 2] {
+        replica.hear(id, looking(round, vote));
+    }
+    for id in [1, 2, 3] {
+        replica.learner_connects(id);
+        effects.extend(replica.packet(id.into(), Packet::FollowerInfo(learner_info(1))));
+    }
+    // It may wait for further votes.
+    effects.extend(replica.pass(20));
+    last_ticket(&effects).expect("a promise")
+}
+
+/// Lets voter 1 promise with the leader's history, and voter 2 with a longer one.
+fn answer_with_one_ahead(replica: &mut Replica) {
+    for (connection, counter) in [(1, 3), (2, 4)] {
+        replica.packet(connection, Packet::AckEpoch(AckEpoch::forged(Epoch(1), zxid(1, counter))));
+    }
+}
+
+#[test]
+fn a_leader_does_not_wait_for_a_hanging_disk_if_a_voter_that_is_ahead_can_lead() {
+    for own_disk_hangs in [false, true] {
+        let mut replica = Replica::started(5, 5, 0);
+        let promise = elect_among_five(&mut replica, 1);
+        answer_with_one_ahead(&mut replica);
+        match own_disk_hangs {
+            true => replica.packet(3, Packet::AckEpoch(AckEpoch::forged(Epoch(1), zxid(1, 3)))),
+            false => replica.step(Event::Durable(promise)),
+        };
+        assert_eq!(looked(&replica.pass(499)), None);
+        assert_eq!(looked(&replica.pass(100)), Some("follower has a more recent history"));
+    }
+}
+
+#[test]
+fn a_leader_defers_only_once_to_a_voter_that_may_be_unable_to_lead() {
+    let mut replica = Replica::started(5, 5, 0);
+    for (round, steps_down) in [(1, true), (2, false)] {
+        let promise = elect_among_five(&mut replica, round);
+        replica.step(Event::Durable(promise));
+        answer_with_one_ahead(&mut replica);
+        assert_eq!(looked(&replica.pass(5_000)).is_some(), steps_down);
+    }
+    let effects = replica.packet(3, Packet::AckEpoch(AckEpoch::forged(Epoch(1), zxid(1, 3))));
+    assert!(matches!(effects[0], Effect::PersistCurrentEpoch { .. }), "{effects:?}");
+}
+
 #[test]
 fn a_voter_that_promised_a_later_epoch_causes_an_election() {
     let mut replica = Replica::serving_leader();
