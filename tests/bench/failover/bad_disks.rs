@@ -91,6 +91,11 @@ fn measure(
     let gap = writers.stop(runtime, moment);
     let ended = jobs.as_mut().map(|jobs| jobs.iter_mut().filter_map(Process::exit_status).count());
     stopped.into_iter().for_each(|id| servers.start_again(id));
+    if fault == Fault::HungFollower {
+        // It has left the ensemble, and must serve the reader of the next round.
+        servers.kill(follower);
+        servers.start_again(follower);
+    }
     let ms = |time: Duration| time.as_secs_f64() * 1e3;
     [Some(ms(gap)), Some(failures as f64), age.map(ms), ended.map(|count| count as f64)]
 }
