@@ -104,12 +104,13 @@ fn panel(
         .axis_desc_style(("sans-serif", 14))
         .light_line_style(WHITE.mix(0.0))
         .draw()?;
-    for (at, event) in &timeline.events {
+    // Neighbouring labels would overlap at one height.
+    for ((at, event), height) in timeline.events.iter().zip([0.98, 0.88].into_iter().cycle()) {
         let mark = PathElement::new([(*at, 0.0), (*at, most)], BLACK.mix(0.5));
         chart.draw_series([mark])?;
         chart.draw_series([Text::new(
             format!(" {event}"),
-            (*at, most * 0.98),
+            (*at, most * height),
             ("sans-serif", 13),
         )])?;
     }
