@@ -87,7 +87,7 @@ pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle
     let handle = handle.filter(|_| new.suffix.file_descriptor);
     let ends_with_mount = process.is_none() && new.suffix.time_to_live.is_none();
     let excludes = new.is_exclusive || ends_with_mount && new.suffix.file_descriptor;
-    // Every such file needs its creator, whose late `rm` must spare the next host's.
+    // A file that is not a lock needs its creator too, whose late `rm` must spare the next host's.
     let lineage = if excludes || ends_with_mount { new.lineage } else { Vec::new() };
     let holder = match handle.and_then(|handle| fs.files.get(handle)) {
         Some(file) if process.is_none() => Holder::File(fs.locks.locked_file(file.opening, thread)),
