@@ -98,7 +98,7 @@ impl Locks {
 
     /// Marks the locks at a path as lost after a watch event has reported the znode's deletion.
     pub(crate) fn znode_deleted(self: &Arc<Self>, path: &str, zxid: Option<Zxid>) {
-        self.ephemerals().removed(path);
+        self.ephemerals().deletion_reported(path);
         let gone = self.registry().lose_older(path, zxid);
         self.review(gone);
     }

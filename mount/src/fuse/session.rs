@@ -235,7 +235,7 @@ impl EventStream {
                 ViewInput::Reported { event, answered }
             }
             Delivery::Reply { request_id, zxid, result, .. } => {
-                watch_reached(&filesystem, zxid);
+                note_reply(&filesystem, zxid);
                 filesystem.cache.reply_arrived();
                 let succeeded = match result {
                     Ok(Response::Multi(results)) => {
@@ -269,7 +269,7 @@ impl EventStream {
             }
             FilterNews::IsFiltered(false) => filesystem.cache.filter_ended(),
             FilterNews::Overflowed => filesystem.cache.lock().sweeper().request_early(),
-            FilterNews::Progress(zxid) => watch_reached(&filesystem, zxid),
+            FilterNews::Progress(zxid) => note_reply(&filesystem, zxid),
             _ => {}
         }
     }
@@ -346,7 +346,9 @@ pub(crate) fn follow_again(filesystem: &Filesystem) {
     filesystem.cache.lock().want_attribute_events();
 }
 
-fn watch_reached(filesystem: &Filesystem, zxid: Zxid) {
+/// Handles what any reply shows, also that to a ping.
+fn note_reply(filesystem: &Filesystem, zxid: Zxid) {
+    filesystem.locks.session_confirmed();
     filesystem.cache.lock().watch_reached(zxid);
 }
 

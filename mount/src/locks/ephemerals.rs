@@ -27,6 +27,9 @@ pub(crate) struct Ephemerals {
     session: SessionId,
     /// The files of `session`, by path.
     live: BTreeMap<String, Ephemeral>,
+    /// The files whose deletion was reported since the last reply. An expiry reports its deletions
+    /// before it closes the connection, so only a later reply proves that a client has removed them.
+    deleted: Vec<(String, Ephemeral)>,
     /// The files of earlier sessions by path, each with the time of its end.
     expired: BTreeMap<String, (Ephemeral, Duration)>,
 }
@@ -46,7 +49,8 @@ impl Ephemerals {
             return Vec::new();
         }
         self.expired.retain(|_, (_, since)| now < *since + LISTED_FOR);
-        let ended = std::mem::take(&mut self.live);
+        let mut ended = std::mem::take(&mut self.live);
+        ended.extend(self.deleted.drain(..));
         let paths = ended.keys().cloned().collect();
         self.expired.extend(ended.into_iter().map(|(path, file)| (path, (file, now))));
         paths
@@ -70,6 +74,11 @@ impl Ephemerals {
         }
     }
 
+    pub(super) fn deletion_reported(&mut self, path: &str) {
+        self.deleted.extend(self.live.remove_entry(path));
+    }
+
+    /// Records that this mount has removed a file.
     pub(crate) fn removed(&mut self, path: &str) {
         self.live.remove(path);
     }
@@ -97,6 +106,11 @@ impl Locks {
         ephemerals
     }
 
+    /// Records a reply, also to a ping: the session has outlived the deletions reported so far.
+    pub(crate) fn session_confirmed(&self) {
+        self.ephemerals.lock().deleted.clear();
+    }
+
     /// Returns one line for each file that has recently ended with a session, and is still missing.
     pub(crate) fn expired_files(&self) -> Vec<String> {
         let now = self.tree.now();
@@ -117,5 +131,5 @@ impl Locks {
     }
 }
 
-convert!(struct Ephemerals = v6::Ephemerals { session, live, expired });
+convert!(struct Ephemerals = v6::Ephemerals { session, live, expired } unsaved { deleted });
 convert!(struct Ephemeral = v6::Ephemeral { requested, lock });

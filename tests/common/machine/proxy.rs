@@ -39,6 +39,8 @@ struct Flags {
     multis: AtomicUsize,
     has_answered: AtomicBool,
     allows_filters: AtomicBool,
+    /// Counts down to the ping that ends its session.
+    pings_left: AtomicUsize,
     /// The depth of the deepest data that has reached a server, and a client.
     asked: AtomicU64,
     answered: AtomicU64,
@@ -65,6 +67,8 @@ enum OnAddWatch {
     Unfilter,
     /// Pass them, and close the connection that has sent the multi with this number.
     CutAfterMulti(usize),
+    /// Pass them, and look for the ping that ends its session.
+    CountPings,
 }
 
 impl Proxy {
@@ -109,6 +113,17 @@ impl Proxy {
     /// may have one.
     pub fn allow_filters(&self, allows: bool) {
         self.flags.allows_filters.store(allows, Ordering::Relaxed);
+    }
+
+    /// Forwards everything, until [`Proxy::end_session_at_ping`].
+    pub fn counting_pings(servers: &str) -> Proxy {
+        Proxy::with(servers, OnAddWatch::CountPings)
+    }
+
+    /// Makes such a proxy close the session instead of forwarding the `number`th ping from now. As
+    /// in an expiry on an open connection, the client first gets the events of the deletions.
+    pub fn end_session_at_ping(&self, number: usize) {
+        self.flags.pings_left.store(number, Ordering::Relaxed);
     }
 
     fn with(servers: &str, on_add_watch: OnAddWatch) -> Proxy {
@@ -287,7 +302,13 @@ fn forward_requests(client: &TcpStream, server: &TcpStream, flags: &Arc<Flags>) 
             }
             let is_add_watch = !is_greeting && frame.get(8..12) == Some(&ADD_WATCH.to_be_bytes());
             let is_multi = !is_greeting && frame.get(8..12) == Some(&MULTI.to_be_bytes());
+            let is_ping = !is_greeting && frame.get(8..12) == Some(&PING.to_be_bytes());
             is_greeting = false;
+            if is_ping && count_down(&flags.pings_left) {
+                // The client does not know this xid, so it drops the connection at the reply.
+                frame[4..8].copy_from_slice(&i32::MAX.to_be_bytes());
+                frame[8..12].copy_from_slice(&CLOSE_SESSION.to_be_bytes());
+            }
             let is_first = is_add_watch && flags.add_watches.fetch_add(1, Ordering::Relaxed) == 0;
             let result = match flags.on_add_watch {
                 OnAddWatch::Refuse if is_add_watch => client.write_all(&refusal(&frame)),
@@ -305,6 +326,13 @@ fn forward_requests(client: &TcpStream, server: &TcpStream, flags: &Arc<Flags>) 
     });
 }
 
+/// Decrements a counter unless it is zero, and returns whether that has made it zero.
+fn count_down(counter: &AtomicUsize) -> bool {
+    counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)) == Ok(1)
+}
+
+const CLOSE_SESSION: i32 = -11;
+const PING: i32 = 11;
 const MULTI: i32 = 14;
 const ADD_WATCH: i32 = 106;
 const UNIMPLEMENTED: i32 = -6;

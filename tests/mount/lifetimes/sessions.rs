@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use znodefs_tests::{Background, Server, World, Znoded, on_every_server, wait_until};
+use znodefs_tests::{Background, Mount, Proxy, Server, World, Znoded, on_every_server, wait_until};
 
 use crate::wait_until_gone;
 
@@ -38,6 +38,11 @@ fn znodes_of_an_expired_session_are_not_created_again(server: &mut dyn Server) {
     assert_eq!(world.sh("ls").ok(), "f\nzookeeper\n");
 }
 
+/// Returns what is left in `d`, and then the paths in `@status/problems`.
+fn named(world: &World) -> String {
+    world.sh("ls d; cut -d' ' -f1 @status/problems | grep ^/ | xargs").ok()
+}
+
 #[test]
 fn files_that_end_with_a_session_are_named_until_they_are_made_again() {
     let server = Znoded::start();
@@ -53,14 +58,33 @@ fn files_that_end_with_a_session_are_named_until_they_are_made_again() {
     wait_until_gone(&world, "/d/web1");
     world.mount.process().signal(Signal::SIGCONT);
     world.mount.process().wait_for_log("path=/d/web1");
-    let named =
-        |world: &World| world.sh("ls d; cut -d' ' -f1 @status/problems | grep ^/ | xargs").ok();
     assert_eq!(named(&world), "/d/n-0000000001 /d/web1 /d/web2\n");
     world.mount.take_over(&[&server.address()]);
     world.sh("echo ip > d/web1@eph; echo ip > d/n-@eph,seq; rm d/*").ok();
     assert_eq!(named(&world), "/d/web2\n");
     world.client().create("/d/web2", Some(b"ip"));
     assert_eq!(world.sh("sync -d .; cat @status/problems").ok(), "");
+}
+
+mod connected {
+    use super::*;
+
+    fn files_are_named_although_their_deletion_is_reported_first(server: &mut dyn Server) {
+        let proxy = Proxy::counting_pings(&server.address());
+        let mut world = World::of(server, &[]);
+        world.mount = Mount::of(proxy.address(), &["-o", "session_timeout=10"]);
+        let script = "mkdir d d/web2@eph; echo ip > d/web1@eph; touch d/foreign@eph d/web3@pid=$$
+            echo ready; exec sleep 1000";
+        let process = Background::start(&world.mount, script);
+        process.wait_for("ready");
+        world.client().delete("/d/foreign").unwrap();
+        // The mount is idle, so only the first ping shows that its session has outlived `foreign`.
+        proxy.end_session_at_ping(2);
+        world.mount.process().wait_for_log("path=/d/web1");
+        assert_eq!(named(&world), "/d/web1 /d/web2 /d/web3\n");
+    }
+
+    on_every_server![steady; files_are_named_although_their_deletion_is_reported_first];
 }
 
 on_every_server![
