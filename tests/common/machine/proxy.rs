@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
+use znodefs::OpCode;
 use znodefs::wire::filter;
 
 use crate::Deadline;
@@ -300,14 +301,14 @@ fn forward_requests(client: &TcpStream, server: &TcpStream, flags: &Arc<Flags>) 
             while let Some(start) = frame.windows(filter::PATH.len()).position(is_filter) {
                 frame[start + 1] = b'Z';
             }
-            let is_add_watch = !is_greeting && frame.get(8..12) == Some(&ADD_WATCH.to_be_bytes());
-            let is_multi = !is_greeting && frame.get(8..12) == Some(&MULTI.to_be_bytes());
-            let is_ping = !is_greeting && frame.get(8..12) == Some(&PING.to_be_bytes());
+            let is = |op_code| !is_greeting && frame.get(8..12) == Some(&encode(op_code));
+            let [is_add_watch, is_multi, is_ping] =
+                [OpCode::AddWatch, OpCode::Multi, OpCode::Ping].map(is);
             is_greeting = false;
             if is_ping && count_down(&flags.pings_left) {
                 // The client does not know this xid, so it drops the connection at the reply.
                 frame[4..8].copy_from_slice(&i32::MAX.to_be_bytes());
-                frame[8..12].copy_from_slice(&CLOSE_SESSION.to_be_bytes());
+                frame[8..12].copy_from_slice(&encode(OpCode::CloseSession));
             }
             let is_first = is_add_watch && flags.add_watches.fetch_add(1, Ordering::Relaxed) == 0;
             let result = match flags.on_add_watch {
@@ -331,10 +332,10 @@ fn count_down(counter: &AtomicUsize) -> bool {
     counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)) == Ok(1)
 }
 
-const CLOSE_SESSION: i32 = -11;
-const PING: i32 = 11;
-const MULTI: i32 = 14;
-const ADD_WATCH: i32 = 106;
+fn encode(op_code: OpCode) -> [u8; 4] {
+    (op_code as i32).to_be_bytes()
+}
+
 const UNIMPLEMENTED: i32 = -6;
 
 /// Reads a frame, including its length.
