@@ -26,7 +26,9 @@ pub use machine::{
     directory, feature, mount_table, narrow_link, network, ports, proxy, reaper, slow_disks,
     small_disk,
 };
-pub use servers::{backend, ensemble, production, replicas, secure_replica, server, zookeeper};
+pub use servers::{
+    backend, ensemble, leadership, production, replicas, secure_replica, server, zookeeper,
+};
 
 pub use backend::{Backend, World};
 pub use background::Background;

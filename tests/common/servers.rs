@@ -2,6 +2,7 @@
 
 pub mod backend;
 pub mod ensemble;
+pub mod leadership;
 pub mod production;
 pub mod replicas;
 pub mod secure_replica;

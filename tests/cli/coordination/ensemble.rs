@@ -4,8 +4,8 @@
 use std::process::Command;
 
 use znodefs_tests::ensemble::{Ensemble, SERVICE_LIMIT};
-use znodefs_tests::server::{four_letter_word, is_serving};
-use znodefs_tests::{Directory, Process, Proxy, Random, binary, free_port, wait_until};
+use znodefs_tests::server::four_letter_word;
+use znodefs_tests::{Directory, Process, Proxy, Random, binary, free_port, leadership, wait_until};
 
 use crate::world::{SOON, Shells};
 
@@ -74,7 +74,7 @@ impl Severable {
             }
             std::fs::write(data.join("myid"), format!("{id}\n")).expect("a fresh directory");
             let file = directory.join(format!("{id}.cfg"));
-            std::fs::write(&file, lines).expect("the same");
+            std::fs::write(&file, lines + &leadership::setting()).expect("the same");
             let mut command = Command::new(binary("znoded"));
             Process::spawn(command.arg(file), &directory.join(format!("{id}.log")))
         };
@@ -82,9 +82,7 @@ impl Severable {
         let client_ports: Vec<u16> = ports.iter().map(|[_, _, client]| *client).collect();
         let severable =
             Severable { _processes: processes, client_ports, proxies, _directory: directory };
-        for port in &severable.client_ports {
-            wait_until("all serve", SERVICE_LIMIT, || is_serving(*port));
-        }
+        leadership::appoint(&[1, 2, 3].map(|id| severable.address(id)).join(","), 3, SERVICE_LIMIT);
         severable
     }
 
@@ -97,10 +95,7 @@ impl Severable {
 fn a_holder_on_an_isolated_replica_ends_before_the_next_one_starts() {
     let ensemble = Severable::start();
     let role = four_letter_word(ensemble.client_ports[0], "mntr").unwrap_or_default();
-    assert!(
-        role.contains("zk_server_state\tfollower"),
-        "the highest id leads a new ensemble: {role}"
-    );
+    assert!(role.contains("zk_server_state\tfollower"), "member 3 was made the leader: {role}");
     let shells = Shells::new();
     let section = "trap \"\" TERM; while :; do echo old >> got; sleep 0.01; done";
     let script = format!("znode --timeout 6s lock /l bash -c '{section}'");

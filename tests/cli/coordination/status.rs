@@ -4,8 +4,8 @@
 use std::process::Command;
 
 use nix::sys::signal::Signal;
-use znodefs_tests::server::{four_letter_word_to, last_zxid};
-use znodefs_tests::{Directory, Ensemble, Process, binary, free_port, wait_until};
+use znodefs_tests::server::last_zxid;
+use znodefs_tests::{Directory, Ensemble, Process, binary, free_port, leadership, wait_until};
 
 use crate::world::{SOON, Shells};
 
@@ -72,7 +72,7 @@ fn any_member_reports_the_status_of_all_members() {
 }
 
 /// Returns three members with the same client port on different addresses, as on three machines.
-/// `client` is the client address at the end of their server lines, or empty.
+/// `client` is the client address at the end of their server lines, or empty. Member 3 leads.
 fn members_on_one_port(
     directory: &Directory,
     client: impl Fn(u8) -> String,
@@ -99,19 +99,15 @@ fn members_on_one_port(
             data.display()
         );
         let file = directory.join(format!("{id}.cfg"));
-        std::fs::write(&file, text).expect("the same");
+        std::fs::write(&file, text + &leadership::setting()).expect("the same");
         Process::spawn(
             Command::new(binary("znoded")).arg(file),
             &directory.join(format!("{id}.log")),
         )
     };
     let processes = (1..=3).map(start).collect();
-    for id in 1..=3 {
-        wait_until("all serve", SOON, || {
-            let answer = four_letter_word_to(&format!("127.0.0.{id}:{port}"), "srvr");
-            answer.is_some_and(|answer| answer.contains("Mode: "))
-        });
-    }
+    let addresses = [1, 2, 3].map(|id| format!("127.0.0.{id}:{port}"));
+    leadership::appoint(&addresses.join(","), 3, SOON);
     (processes, port)
 }
 
@@ -120,7 +116,6 @@ fn one_follower_finds_all_members_without_client_addresses() {
     let directory = Directory::new();
     let (_members, port) = members_on_one_port(&directory, |_| String::new());
     let shells = Shells::new();
-    // The member with the highest ID leads a new ensemble.
     let table = shells.sh_to(&format!("127.0.0.1:{port}"), "znode ensemble status --all").ok();
     for (id, role) in [(1, "follower"), (2, "follower"), (3, "leader")] {
         let words: Vec<_> =

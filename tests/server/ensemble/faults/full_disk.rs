@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::runtime::Runtime;
 use znodefs::wire::{ConnectRequest, Request};
 use znodefs_tests::{
-    Directory, Ensemble, Feature, Shell, SmallDisk, WireClient, binary, wait_until,
+    Directory, Ensemble, Feature, Shell, SmallDisk, WireClient, binary, leadership, wait_until,
 };
 
 use crate::load::{Load, assert_nothing_is_lost};
@@ -35,8 +35,10 @@ fn members_with_full_disks_leave_and_return_without_losing_data() {
     if !Feature::Tmpfs.is_available() {
         return;
     }
-    // The highest ID leads if all else is equal. Snapshots are also attempted on the full disk.
-    let (mut ensemble, disks) = ensemble_on_small_disks(&[3], "snapCount=400\n");
+    // Snapshots are also attempted on the full disk.
+    let settings = leadership::setting() + "snapCount=400\n";
+    let (mut ensemble, disks) = ensemble_on_small_disks(&[3], &settings);
+    leadership::appoint(&ensemble.connect_string(), 3, SOON);
     let disk = &disks[0];
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, 8);
