@@ -21,7 +21,7 @@ fn run(seed: u64, holding_nodes: u64, bug: Option<Mutation>) -> World {
     plan.latency = Latency { min_us: 50, max_us: 500, spike_one_in: 0 };
     (plan.clients, plan.client_mean_us, plan.snapshot_txns) = (4, 100_000, 10);
     (plan.has_episodes, plan.fault_mean_us, plan.surprise_percent) = (false, 200_000, 100);
-    plan.holding_nodes = holding_nodes;
+    (plan.holding_nodes, plan.margins) = (holding_nodes, None);
     mutation::choose(bug);
     let mut world = World::new(plan, Log::new(Detail::Nothing));
     world.run_until(DURATION_US);

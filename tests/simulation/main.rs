@@ -69,6 +69,7 @@ fn invariants_hold_for_a_fixed_set_of_seeds() {
         total.read_only_refusals,
         total.read_only_turned_away,
         total.read_only_returns,
+        total.margins_judged,
     ];
     assert!(!tried.contains(&0), "{total:#?}");
 }

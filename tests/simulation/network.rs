@@ -105,6 +105,8 @@ pub struct Network<T> {
     connections: Vec<Option<Connection<T>>>,
     /// How long messages take.
     pub latency: Latency,
+    /// A participant, and its additional delay in microseconds to those with lower numbers.
+    pub distant: Option<(usize, u64)>,
     /// The percentage of lost notifications.
     pub loss_percent: u64,
     /// The number of sent items.
@@ -132,6 +134,7 @@ impl<T> Network<T> {
             blocked: vec![false; nodes * nodes],
             connections: Vec::new(),
             latency,
+            distant: None,
             loss_percent: 0,
             sent: 0,
         }
@@ -161,6 +164,12 @@ impl<T> Network<T> {
         } else {
             usual
         }
+    }
+
+    /// Like [`Network::delay`], between two participants.
+    pub fn delay_between(&mut self, one: usize, other: usize, random: &mut Random) -> u64 {
+        let distant = self.distant.filter(|(node, _)| *node == one.max(other));
+        self.delay(random) + distant.map_or(0, |(_, delay)| delay)
     }
 
     /// Creates a connection and returns its number.
@@ -209,7 +218,8 @@ impl<T> Network<T> {
         random: &mut Random,
     ) -> Option<u64> {
         self.sent += 1;
-        let delay = self.delay(random);
+        let known = self.connection(number)?;
+        let delay = self.delay_between(known.learner.node, known.leader.node, random);
         let at = (now + delay).max(self.free_at(number, from.other())) + transmission_us;
         let connection = self.connections.get_mut(number)?.as_mut()?;
         connection.channel(from.other()).queue.push_back((at, wire));

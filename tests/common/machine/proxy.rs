@@ -30,6 +30,8 @@ pub struct Proxy {
 struct Flags {
     /// Connections stay open, but nothing is forwarded.
     is_silent: AtomicBool,
+    /// A connection is silent once this number has changed.
+    freezes: AtomicUsize,
     /// All connections are closed, including new ones.
     is_cut: AtomicBool,
     is_over: AtomicBool,
@@ -163,6 +165,12 @@ impl Proxy {
         Proxy { address, flags }
     }
 
+    /// Stops reading the present connections, like a frozen member behind a load balancer. The kernel
+    /// still takes bytes until its buffer is full, and new connections work.
+    pub fn freeze(&self) {
+        self.flags.freezes.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Returns `HOST:PORT` for clients.
     pub fn address(&self) -> &str {
         &self.address
@@ -228,10 +236,12 @@ fn forward(from: &TcpStream, to: &TcpStream, flags: &Arc<Flags>, is_from_server:
     let mut from = clone(from);
     let flags = flags.clone();
     from.set_read_timeout(Some(READ_TIMEOUT)).expect("a timeout that is not zero");
+    let freezes = flags.freezes.load(Ordering::Relaxed);
     std::thread::spawn(move || {
         let mut buffer = [0; 64 * 1024];
         while !flags.is_over.load(Ordering::Relaxed) && !flags.is_cut.load(Ordering::Relaxed) {
-            if flags.is_silent.load(Ordering::Relaxed) {
+            let is_frozen = flags.freezes.load(Ordering::Relaxed) != freezes;
+            if is_frozen || flags.is_silent.load(Ordering::Relaxed) {
                 std::thread::sleep(READ_TIMEOUT);
                 continue;
             }

@@ -3,6 +3,7 @@
 mod come_and_go;
 mod failover;
 mod frozen_disk;
+mod frozen_member;
 mod full_disk;
 mod full_links;
 mod garbled_peers;

@@ -172,7 +172,7 @@ impl World {
         match self.client_random.below(400) {
             0..=3 => return self.drop_link(client),
             4..=9 => return self.move_on(client),
-            10..=11 if !self.is_healed() => {
+            10..=11 if !self.is_healed() && self.plan.margins.is_none() => {
                 // The process hangs, and its session may expire.
                 let time = self.client_random.between(100_000, 2 * self.plan.session_us_max());
                 self.clients[client].silent_until = self.agenda.now() + time;
@@ -216,7 +216,7 @@ impl World {
             return;
         }
         let Some(link) = &state.link else {
-            if self.client_random.percent(30) {
+            if self.plan.margins.is_some() || self.client_random.percent(30) {
                 self.connect_client(client);
             }
             return;
@@ -259,7 +259,11 @@ impl World {
     }
 
     fn connect_client(&mut self, client: usize) {
-        let node = self.client_random.below(self.nodes.len());
+        let mut node = self.client_random.below(self.nodes.len());
+        // Real clients try the member that they have left last. Elsewhere, a bad choice is a fault.
+        if self.plan.margins.is_some() && self.nodes[node].paused_until > self.agenda.now() {
+            node = (node + 1) % self.nodes.len();
+        }
         self.connect_client_to(client, node);
     }
 
@@ -270,7 +274,7 @@ impl World {
         let any = self.client_random.between(2, 22);
         // Like real programs, two of three clients always ask for the same.
         let ticks = [any, 2 + self.plan.seed % 3, 2 + self.plan.seed % 19][client % 3];
-        let timeout_ms = ticks * self.plan.tick_ms;
+        let timeout_ms = self.plan.margins.map_or(ticks * self.plan.tick_ms, |it| it.session_ms);
         let (offer, read_only) = self.some_offer(client);
         let state = &mut self.clients[client];
         state.watches.reconnected();

@@ -59,8 +59,8 @@ impl World {
                 self.set_peers(node, peers.into_iter().map(Plan::node).collect());
             }
             Action::Connect(peer) => {
-                let delay = self.network.delay(&mut self.random);
                 let to = Plan::node(peer);
+                let delay = self.network.delay_between(node, to, &mut self.random);
                 self.agenda.schedule_in(delay, Happening::Connect { from: node, life, to });
             }
             Action::Send { payload, .. } if self.loses_message(&payload) => {}

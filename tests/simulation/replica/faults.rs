@@ -7,6 +7,7 @@ pub mod elections;
 pub mod episodes;
 pub mod full_link;
 mod healing;
+pub mod margins;
 pub mod operator;
 pub mod slowness;
 

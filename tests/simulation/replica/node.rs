@@ -119,6 +119,8 @@ pub struct Node {
     pub data: MemoryDisk,
     /// The separate disk of the log, if any.
     pub log_disk: MemoryDisk,
+    /// The size of each of its disks in bytes, if it is limited.
+    pub disk_bytes: Option<u64>,
     pub clock: Arc<NodeClock>,
     pub process: Option<Process>,
     /// The members in its configuration file.
@@ -167,6 +169,7 @@ impl Node {
         Node {
             data,
             log_disk,
+            disk_bytes: None,
             clock: Arc::new(clock),
             process: None,
             lines: plan.founders(),

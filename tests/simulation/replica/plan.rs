@@ -50,6 +50,17 @@ impl Limits {
     }
 }
 
+/// How much room a run with the episodes of [`margins`](super::faults::margins) leaves.
+#[derive(Clone, Copy, Debug)]
+pub struct Margins {
+    /// The voters' disks, as a multiple of what the guide asks for.
+    pub disk_factor: u64,
+    /// The time from the observer to the other members and back.
+    pub round_trip_us: u64,
+    /// The timeout of all sessions.
+    pub session_ms: u64,
+}
+
 /// The plan of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -73,6 +84,7 @@ pub struct Plan {
     pub has_silent_faults: bool,
     /// Whether there is one fault at a time, see [`episodes`](super::faults::episodes).
     pub has_episodes: bool,
+    pub margins: Option<Margins>,
     /// The nodes that serve reads without a quorum, as a bit set.
     pub read_only_nodes: u64,
     /// The clients that accept read-only service, as a bit set.
@@ -145,6 +157,7 @@ impl Plan {
             transfers_leadership: seed % 5 == 4 && reconfiguration_percent > 0,
             has_silent_faults,
             has_episodes: false,
+            margins: None,
             read_only_nodes,
             read_only_clients,
             tick_ms: random.pick(&[100, 200, 300, 500]),
@@ -178,8 +191,33 @@ impl Plan {
             mutation,
             limits,
         };
-        let plan = if limits.small { plan.with_small_clients() } else { plan };
-        if matches!(seed % 7, 2 | 6) && limits.faults > 0 { plan.with_episodes() } else { plan }
+        if limits.small { plan.with_small_clients() } else { plan }.with_kind_of_faults()
+    }
+
+    fn with_kind_of_faults(self) -> Plan {
+        match self.seed % 7 {
+            _ if self.limits.faults == 0 => self,
+            2 | 6 => self.with_episodes(),
+            5 if !self.limits.small => self.with_episodes().with_margins(),
+            _ => self,
+        }
+    }
+
+    /// Chooses the size of the disks, and the tick against the round trip.
+    fn with_margins(mut self) -> Plan {
+        let mut random = Random::new(self.seed ^ 0x006d_6172_6769_6e73);
+        (self.voters, self.observers) = (random.pick(&[3, 3, 5]), 1);
+        (self.hold_ms, self.holding_nodes) = (2_000, u64::MAX);
+        self.latency = Latency { min_us: 50, max_us: 500, spike_one_in: 0 };
+        self.log_preallocation = 8 << 10;
+        self.tick_ms = random.pick(&[200, 200, 500, 2_000]);
+        (self.init_limit, self.sync_limit, self.peer_timeout_nodes) = (10, 5, u64::MAX);
+        self.margins = Some(Margins {
+            disk_factor: random.pick(&[1, 1, 2, 10]),
+            round_trip_us: random.pick(&[0, 50_000, 150_000, 150_000]),
+            session_ms: (20 * self.tick_ms).min(10_000),
+        });
+        self
     }
 
     /// Chooses three to seven voters, with the default timeouts, those of the container image, or

@@ -88,6 +88,7 @@ counts!(
     partial_partitions,
     episodes_judged,
     bad_disks_judged,
+    margins_judged,
     elections,
     leaders,
     truncations,

@@ -18,7 +18,7 @@ impl World {
         {
             return;
         }
-        let delay = self.network.delay(&mut self.random);
+        let delay = self.network.delay_between(from, to, &mut self.random);
         self.agenda.schedule_in(delay, Happening::Notification { from, to, payload });
     }
 

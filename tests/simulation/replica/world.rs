@@ -10,6 +10,7 @@ use super::client::Client;
 use super::clock::NodeClock;
 use super::faults::bad_disks::Progress;
 use super::faults::episodes::Episode;
+use super::faults::margins::Trial;
 use super::faults::slowness::{SlowLinks, Syncing};
 use super::invariants::Invariants;
 use super::invariants::{Check, Violation, violation};
@@ -120,6 +121,8 @@ pub enum Happening {
     Episode(Episode),
     /// A look at the service while disks are bad.
     Progress(Box<Progress>),
+    /// A look at the service while nothing may be given up.
+    Trial(Box<Trial>),
     /// A fault during a reconfiguration that this node has in its log, or while it takes over.
     Interrupt {
         node: usize,
@@ -324,6 +327,7 @@ impl World {
             Happening::Receiving { connection, to } => self.receive_part(connection, to),
             Happening::Episode(step) => self.continue_episode(step),
             Happening::Progress(progress) => self.check_progress(progress),
+            Happening::Trial(trial) => self.continue_trial(trial),
             Happening::Snapshot { node, life } => self.snapshot_steps(node, life),
             Happening::Stream { node, life, connection } => {
                 self.stream_steps(node, life, connection);

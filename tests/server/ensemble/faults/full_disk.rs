@@ -146,3 +146,69 @@ fn the_programs_name_the_full_disk_of_a_standalone_replica() {
     shell.sh("$ZNODE_MOUNT -o connect_timeout=3s $ZNODE_SERVERS .").fails("disk is full");
     assert!(shell.sh("$ZNODE ensemble status").output().contains("disk is full"));
 }
+
+/// Log files that fit a small disk several times, so that old ones fill it.
+const SHORT_LOGS: &str = "preAllocSize=1024\nautopurge.snapRetainCount=4\n";
+
+/// Overwrites a value until a member has left. Returns the last acknowledged version.
+fn overwrite_until_full(ensemble: &Ensemble) -> i32 {
+    let mut client = WireClient::connect(&ensemble.address(1));
+    client.create("/a", None);
+    let write = Request::SetData { path: "/a", data: Some(vec![1; 200_000].into()), version: -1 };
+    let mut version = 0;
+    while client.try_call(&write).is_ok_and(|answer| answer.is_ok()) {
+        version += 1;
+    }
+    wait_until("a disk is full", SOON, || {
+        ensemble.ids().into_iter().any(|id| ensemble.log_text(id).contains("until space is free"))
+    });
+    version
+}
+
+fn snapshots(ensemble: &Ensemble, id: u8) -> usize {
+    let files = std::fs::read_dir(ensemble.data_directory(id).join("znodefs-1")).expect("its data");
+    let names = files.map(|file| file.expect("an entry").file_name().display().to_string());
+    names.filter(|name| name.starts_with("snapshot.") && !name.ends_with(".tmp")).count()
+}
+
+#[test]
+fn replicas_start_on_disks_that_old_files_have_filled() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    for voters in [1, 3] {
+        let mut ensemble = Ensemble::configure(voters, 0, SHORT_LOGS);
+        let ids = ensemble.ids();
+        let disk = |id: &u8| SmallDisk::mount(&ensemble.data_directory(*id), MEGABYTES);
+        let disks: Vec<_> = ids.iter().map(disk).collect();
+        ids.iter().for_each(|id| ensemble.set_settings(*id, "autopurge.purgeInterval=0"));
+        ensemble.start_all();
+        let version = overwrite_until_full(&ensemble);
+        ensemble.kill_at_once(&ids);
+        assert!(ids.iter().all(|id| !ensemble.log_text(*id).contains("purged")));
+        disks.iter().for_each(SmallDisk::fill);
+
+        ids.iter().for_each(|id| ensemble.set_settings(*id, ""));
+        ensemble.start_all();
+        let mut client = WireClient::connect(&ensemble.address(1));
+        assert!(client.stat("/a").expect("the znode").version >= version);
+        client.set("/a", None);
+        assert!(ids.iter().all(|id| snapshots(&ensemble, *id) >= 4));
+    }
+}
+
+#[test]
+fn a_replica_with_a_full_disk_does_not_wait_for_its_next_purge() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let mut ensemble = Ensemble::configure(1, 0, &format!("{SHORT_LOGS}autopurge.purgeInterval=1"));
+    let _disk = SmallDisk::mount(&ensemble.data_directory(1), MEGABYTES);
+    ensemble.start_all();
+    let mut client = WireClient::connect(&ensemble.address(1));
+    let write = Request::SetData { path: "/", data: Some(vec![1; 200_000].into()), version: -1 };
+    for _ in 0..6 * MEGABYTES {
+        wait_until("it takes the write", SOON, || client.call(&write).is_ok());
+    }
+    assert!(snapshots(&ensemble, 1) >= 4);
+}

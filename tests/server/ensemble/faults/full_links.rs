@@ -2,6 +2,8 @@
 //! lost. `scripts/campaigns/full-links` also runs the long cases, some with Apache ZooKeeper as the
 //! control.
 
+mod observers;
+
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -15,9 +17,11 @@ use znodefs_tests::narrow_link::NarrowLink;
 use znodefs_tests::network::CLIENTS;
 use znodefs_tests::zookeeper::Java;
 use znodefs_tests::{
-    Deadline, Directory, Ensemble, Feature, Mount, Network, Process, WireClient, binary, wait_until,
+    Deadline, Directory, Ensemble, Feature, Mount, Network, Process, Proxy, WireClient, binary,
+    wait_until,
 };
 
+use super::frozen_member::write_after_freeze;
 use crate::load::{client_of, create};
 
 /// The member behind the link. It has the highest ID, so that it can be made the leader.
@@ -314,4 +318,16 @@ fn a_mount_behind_a_slow_link_writes_and_reads_long_values_on_zookeeper() {
 #[ignore = "takes two minutes"]
 fn a_transfer_may_take_longer_than_the_session_timeout() {
     mount_behind(Servers::Znoded, 0.25, 1);
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn a_mount_behind_a_slow_link_leaves_a_frozen_member_in_time() {
+    let Some(sites) = Sites::start(Servers::Znoded, CLIENTS) else { return };
+    let network = sites.ensemble.network().expect("a network");
+    sites.link.narrow(1.0, ROUND_TRIP);
+    for seconds in [1, 3, 5] {
+        let balancer = network.on(1, || Proxy::beside(&sites.ensemble.address(1)));
+        write_after_freeze(&balancer, Duration::from_secs(seconds), VALUE);
+    }
 }

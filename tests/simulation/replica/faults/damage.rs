@@ -60,11 +60,11 @@ impl World {
         self.agenda.schedule_in(time, Happening::Room { node });
     }
 
-    /// Frees space again.
+    /// Frees the space that other programs have taken.
     pub fn make_room(&mut self, node: usize) {
         self.log.fault(self.agenda.now(), || format!("node {node}: its disk has room again"));
         for disk in [&self.nodes[node].data, &self.nodes[node].log_disk] {
-            disk.set_capacity(None);
+            disk.set_capacity(self.nodes[node].disk_bytes);
         }
     }
 

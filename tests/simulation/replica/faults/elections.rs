@@ -39,17 +39,22 @@ impl World {
         let Some(leader) = self.leader().filter(|leader| runs(leader) && !self.is_healed()) else {
             return;
         };
-        let successor = Plan::id(self.fault_random.below(self.nodes.len()));
+        let successor = self.fault_random.below(self.nodes.len());
+        self.hand_over_to(leader, successor);
+        if self.fault_random.percent(40) {
+            let delay = self.fault_random.between(0, self.round_trips_us(8));
+            self.agenda.schedule_in(delay, Happening::HandOver);
+        }
+    }
+
+    pub(super) fn hand_over_to(&mut self, leader: usize, successor: usize) {
+        let (now, successor) = (self.agenda.now(), Plan::id(successor));
         let Some(process) = &mut self.nodes[leader].process else { return };
         let result = process.driver.step(Event::TransferLeader(successor));
         self.log.fault(now, || format!("node {leader} hands over"));
         self.disturb(now);
         self.plan_turn(leader, now);
         self.after_turn(leader, result);
-        if self.fault_random.percent(40) {
-            let delay = self.fault_random.between(0, self.round_trips_us(8));
-            self.agenda.schedule_in(delay, Happening::HandOver);
-        }
     }
 
     /// Lets a client give a write up and move, while its member is cut off. The member returns after

@@ -6,7 +6,7 @@
 //! - A connected majority serves in bounded time, while the fault lasts.
 //!
 //! A third of the episodes combine [bad disks](super::bad_disks) with another fault. A ninth have a
-//! [full link](super::full_link).
+//! [full link](super::full_link). Some runs have the episodes of [`margins`](super::margins) instead.
 
 use crate::replica::invariants::violation;
 use crate::replica::world::{Happening, World};
@@ -42,6 +42,9 @@ impl World {
         let (delay, next) = match step {
             Episode::Recover { until } => self.recover(until),
             Episode::Begin if !self.count_fault() => return,
+            Episode::Begin if let Some(margins) = self.plan.margins => {
+                (self.begin_trial(margins), Episode::End)
+            }
             Episode::Begin if self.fault_random.one_in(3) => (self.begin_bad_disks(), Episode::End),
             Episode::Begin if self.fault_random.one_in(6) => (self.begin_full_link(), Episode::End),
             Episode::Begin => (self.begin_episode(), Episode::Judge),
