@@ -439,7 +439,8 @@ impl ConnectionDriver {
     /// Resets the timer only to an earlier time. Deadlines mostly move later, and waking up early
     /// is cheaper than resetting the timer on every message.
     fn set_timer(&self, timer: Pin<&mut Sleep>, search_at: Option<Duration>) {
-        let deadline = self.session.deadline().into_iter().chain(search_at).min();
+        let deadlines = [self.session.deadline(), self.session.next_look(), search_at];
+        let deadline = deadlines.into_iter().flatten().min();
         let deadline = self.start + deadline.unwrap_or(FAR_FUTURE);
         if timer.is_elapsed() || deadline < timer.deadline() {
             timer.reset(deadline);

@@ -150,6 +150,8 @@ pub(super) struct ClientSession<T> {
     /// Since when the server has had requests, and no request or reply has advanced.
     waiting_since: Duration,
     upload: Option<Upload>,
+    /// The server has been silent since a ping that no request precedes.
+    is_ping_first: bool,
     /// When a request was last seen to advance on its way to the server.
     last_progress: Duration,
     /// The server has been silent for too long, and only an upload keeps the connection.
@@ -190,6 +192,7 @@ impl<T> ClientSession<T> {
             last_ping: Duration::ZERO,
             waiting_since: Duration::ZERO,
             upload: None,
+            is_ping_first: false,
             last_progress: Duration::ZERO,
             is_suspended: false,
             disconnected_since: Duration::ZERO,
@@ -340,6 +343,7 @@ impl<T> ClientSession<T> {
         handler: &mut impl SessionHandler<T>,
     ) -> Result<(), String> {
         self.last_received = now;
+        self.is_ping_first = false;
         if std::mem::take(&mut self.is_suspended) {
             handler.deliver(Delivery::State(SessionState::Connected));
         }
@@ -691,11 +695,6 @@ impl<T> ClientSession<T> {
         self.last_received + self.timeout * 2 / 3
     }
 
-    /// Returns when to give the connection up.
-    fn dead_at(&self) -> Duration {
-        self.silent_at().max(self.last_progress + self.timeout * 2 / 3)
-    }
-
     /// Handles expired deadlines and sends pings. On an error, the caller must drop the connection.
     pub(crate) fn tick(
         &mut self,
@@ -730,6 +729,7 @@ impl<T> ClientSession<T> {
                     self.outgoing.push_back(out.freeze());
                     self.last_sent = now;
                     self.last_ping = now;
+                    self.is_ping_first |= self.in_flight.is_empty();
                 }
             }
             _ => self.fail_unsent_after_timeout(now, handler),

@@ -1,9 +1,22 @@
 //! Recognizes a request or a reply that is still crossing a slow link, as part of [`ClientSession`].
 //! Such progress keeps the connection. It does not show that the session lives. No I/O.
+//!
+//! The kernel of a frozen server acknowledges bytes too, until its buffer is full. Two rules keep
+//! that from delaying the move to another server:
+//!
+//! - An upload does not explain why a ping that was sent before it has no reply. So one that counts
+//!   has begun within a third of the timeout after the server's last packet.
+//! - Only recent progress keeps the connection.
 
 use std::time::Duration;
 
 use super::ClientSession;
+
+/// The share of the session timeout for which an upload may stall, as for a retransmission.
+const STALLS_PER_TIMEOUT: u32 = 6;
+
+/// The number of looks at an upload within the session timeout. Progress is dated by its look.
+const LOOKS_PER_TIMEOUT: u32 = 24;
 
 /// The transmission of the oldest request without a reply.
 #[derive(Clone, Copy, Debug)]
@@ -11,6 +24,7 @@ pub(super) struct Upload {
     xid: i32,
     /// The bytes up to its end that the server's machine had not acknowledged at the last look.
     remaining: usize,
+    looked_at: Duration,
 }
 
 impl<T> ClientSession<T> {
@@ -24,7 +38,7 @@ impl<T> ClientSession<T> {
         let later: usize = requests.map(|request| request.frame.len()).sum();
         let unwritten: usize = self.outgoing.iter().map(|bytes| bytes.len()).sum();
         let remaining = (unwritten + in_socket).saturating_sub(later);
-        let before = self.upload.replace(Upload { xid: oldest.xid, remaining });
+        let before = self.upload.replace(Upload { xid: oldest.xid, remaining, looked_at: now });
         let has_advanced = match before.filter(|before| before.xid == oldest.xid) {
             Some(before) if before.remaining == 0 => {
                 self.upload = Some(before);
@@ -33,9 +47,24 @@ impl<T> ClientSession<T> {
             Some(before) => remaining < before.remaining,
             None => 0 < remaining && remaining < oldest.frame.len(),
         };
-        if has_advanced {
+        if has_advanced && !self.is_ping_first {
             (self.last_progress, self.waiting_since) = (now, now);
         }
+    }
+
+    /// Returns when to call [`note_unacknowledged`](Self::note_unacknowledged) next.
+    pub(crate) fn next_look(&self) -> Option<Duration> {
+        let oldest = self.in_flight.front()?;
+        let last = match self.upload.filter(|upload| upload.xid == oldest.xid) {
+            Some(upload) => (upload.remaining > 0).then_some(upload.looked_at)?,
+            None => self.waiting_since,
+        };
+        Some(last + self.timeout / LOOKS_PER_TIMEOUT)
+    }
+
+    /// Returns when to give the connection up.
+    pub(super) fn dead_at(&self) -> Duration {
+        self.silent_at().max(self.last_progress + self.timeout / STALLS_PER_TIMEOUT)
     }
 
     /// Returns whether `incomplete`, the rest of the input, begins the reply to the oldest request.

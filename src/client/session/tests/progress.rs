@@ -35,7 +35,7 @@ fn an_upload_keeps_the_connection_but_only_a_reply_confirms_the_session() {
 #[test]
 fn an_upload_that_stops_loses_the_connection() {
     let (mut harness, _) = uploading();
-    (0..4).for_each(|_| look(&mut harness, 5_000).unwrap());
+    (0..3).for_each(|_| look(&mut harness, 5_000).unwrap());
     let reason = look(&mut harness, 5_000).unwrap_err();
     assert!(reason.contains("no data received"), "{reason}");
     harness.lose_connection();
@@ -50,6 +50,50 @@ fn bytes_that_only_the_kernel_of_a_hanging_server_takes_are_no_progress() {
     }
     assert_eq!(harness.session.waiting_since(), Some(Duration::ZERO));
     assert!(look(&mut harness, 0).is_err());
+}
+
+/// Returns when a session gives up a silent server. A write of 1 MB begins at `start_ms`, of which the
+/// server's kernel has taken `taken(ms)` bytes that much later.
+fn given_up_at_ms(start_ms: u64, taken: impl Fn(u64) -> u64) -> u64 {
+    let mut harness = Harness::connected();
+    let mut start = Some(Duration::from_millis(start_ms));
+    loop {
+        let due = [harness.session.deadline(), harness.session.next_look(), start];
+        harness.now = due.into_iter().flatten().min().unwrap();
+        let now_ms = harness.now.as_millis() as u64;
+        if start.take_if(|start| *start == harness.now).is_some() {
+            let data = Some(vec![0; 1_000_000].into());
+            harness.submit(&Request::SetData { path: "/a", data, version: -1 });
+            continue;
+        }
+        harness.sent_bytes();
+        let in_socket = 1_000_000_u64.saturating_sub(taken(now_ms.saturating_sub(start_ms)));
+        harness.session.note_unacknowledged(in_socket as usize, harness.now);
+        if harness.session.tick(harness.now, &mut harness.recorder).is_err() {
+            return now_ms;
+        }
+    }
+}
+
+#[test]
+fn the_buffer_of_a_frozen_server_does_not_delay_the_move() {
+    for start_ms in (0..4_000).step_by(111) {
+        for buffer in [1, 128_000, 999_999, 6_000_000] {
+            let at_ms = given_up_at_ms(start_ms, |ms| buffer.min(ms * 12_500));
+            assert_eq!(at_ms, 4_000, "a write at {start_ms} ms, a buffer of {buffer} bytes");
+        }
+        let at_ms = given_up_at_ms(start_ms, |ms| 128_000.min(ms * 125));
+        assert!(at_ms <= 4_250, "behind 1 Mbit/s, a write at {start_ms} ms: {at_ms} ms");
+    }
+}
+
+#[test]
+fn an_upload_outlasts_retransmissions_whenever_it_begins() {
+    // A healthy server answers the ping at 2 s, and the count begins again.
+    for start_ms in (0..2_000).step_by(111) {
+        let at_ms = given_up_at_ms(start_ms, |ms| ms / 800 * 800 * 125);
+        assert!(at_ms >= start_ms + 9_000, "a write at {start_ms} ms: {at_ms} ms");
+    }
 }
 
 #[test]
