@@ -27,7 +27,7 @@ pub(crate) use files::epoch::{EpochError, EpochFiles, ReplicaIdentity};
 pub(crate) use log::error::LogError;
 pub(crate) use log::reader::LogReader;
 pub(crate) use log::thread::{LogEvent, LogHandle, LogStatistics, LogThread, LogWorker};
-pub(crate) use purge::purge;
+pub(crate) use purge::{is_purge_urgent, purge};
 pub(crate) use snapshot::files::{SnapshotFiles, SnapshotWriter};
 pub(crate) use snapshot::{SnapshotError, SnapshotInfo, SnapshotReader};
 pub use storage::{Storage, StorageOptions, StorageParts};

@@ -22,6 +22,7 @@ use crate::persistence::{
     self, CommittedFile, CommittedPosition, Disk, Disks, EnsembleId, LogEvent, LogHandle,
     ReplicaIdentity, Storage, StorageError, StorageParts,
 };
+use crate::replica::snapshot_task::make_room;
 use crate::shared::SharedState;
 use crate::shared::core_event::{CoreEvent, MemberEvent};
 
@@ -232,6 +233,8 @@ impl MemberDisk {
             CommittedFile::new(Arc::clone(&self.disks.data), parts.identity.ensemble_id);
         self.committed = Some(Arc::new(Mutex::new(committed)));
         self.end_purge();
+        // Before the first write: a replica without an ensemble does not start on a full disk.
+        make_room(&self.shared, &parts.snapshots, &parts.reader);
         self.purge = self.runtime.as_ref().map(|runtime| {
             storage_backend::purge_periodically(
                 runtime,

@@ -19,12 +19,12 @@ use crate::persistence::{
     EnsembleId, EpochFiles, LogEvent, LogHandle, LogReader, LogThread, LogWorker, SnapshotFiles,
     StorageParts,
 };
-use crate::replica::snapshot_task::{SnapshotTask, purge_old, trim_history};
+use crate::replica::snapshot_task::{SnapshotTask, make_room, purge_old};
 use crate::shared::SharedState;
 use crate::shared::core_event::{CoreEvent, MemberEvent};
 use crate::shared::status::{ReplicaRole, ReplicaStatus};
 
-/// Time between two checks of the history, since other programs may fill the disk.
+/// Time between two checks of the free space, since other programs may fill the disk.
 const TRIM_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The disk backend of a running replica.
@@ -93,7 +93,7 @@ pub trait Workers: Send + Sync {
 }
 
 /// Starts a task that trims the history, records a member's contact with its quorum, and purges old
-/// files if that is periodic (`autopurge.purgeInterval`).
+/// files if that is periodic (`autopurge.purgeInterval`) or space is short.
 pub(crate) fn purge_periodically(
     runtime: &Handle,
     shared: &Arc<SharedState>,
@@ -119,7 +119,7 @@ pub(crate) fn purge_periodically(
                 }
                 match is_purge_due {
                     true => purge_old(&shared, &snapshots, &reader),
-                    false => trim_history(&shared.config, data, log, &*shared.clock),
+                    false => make_room(&shared, &snapshots, &reader),
                 }
                 *shared.history.lock() = history::extent(data, log).unwrap_or_default();
             };

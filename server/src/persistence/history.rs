@@ -16,7 +16,7 @@ use super::log::index::parse_segment_name;
 use super::log::reader::LogReader;
 use super::snapshot::files::SnapshotFiles;
 use super::snapshot::parse_snapshot_name;
-pub(crate) use trim::{Retention, trim};
+pub(crate) use trim::{RESERVED_FILES, Retention, trim};
 
 pub(crate) const HISTORY_PREFIX: &str = "history.";
 

@@ -1,11 +1,14 @@
 //! Moves old snapshots and log segments into the `history` (`autopurge.*`). Counts only valid
 //! snapshots (ZOOKEEPER-3231), and never removes the log after the oldest one kept.
+//!
+//! The log before that snapshot is *surplus*. It stays for a learner that is catching up, but like the
+//! history it takes at most half of the space that the replica can spare.
 
 use tracing::{info, warn};
 use znodefs::Zxid;
 
-use super::disk::DiskError;
-use super::history::retire;
+use super::disk::{Disk, DiskError};
+use super::history::{RESERVED_FILES, retire};
 use super::log::reader::LogReader;
 use super::snapshot::files::SnapshotFiles;
 use super::snapshot::{SnapshotError, SnapshotInfo, parse_snapshot_name};
@@ -74,13 +77,8 @@ fn remove_older(
     oldest_kept: &SnapshotInfo,
 ) -> Result<Purged, SnapshotError> {
     let disk = snapshots.disk();
-    let mut names: Vec<_> = disk
-        .list()?
-        .into_iter()
-        .filter_map(|name| Some((parse_snapshot_name(&name)?, name)))
-        .filter(|(zxid, _)| *zxid < oldest_kept.zxid)
-        .collect();
-    names.sort_unstable();
+    let mut names = snapshot_names(disk)?;
+    names.retain(|(zxid, _)| *zxid < oldest_kept.zxid);
     for (_, name) in &names {
         retire(disk, name)?;
     }
@@ -89,28 +87,81 @@ fn remove_older(
         // it.
         disk.sync_dir()?;
     }
-    let segments = remove_segments(log, oldest_kept)?;
+    let through = kept_for_learner(disk, log, oldest_kept).unwrap_or(oldest_kept.zxid);
+    let segments = remove_segments(log, through)?;
     Ok(Purged { snapshots: names.len(), segments })
 }
 
-/// Returns the zxid after which a learner needs the log, unless it is too far behind to catch up.
-fn needed_by_learner(log: &LogReader, snapshot: &SnapshotInfo) -> Option<Zxid> {
-    let view = log.index().view();
-    let after = view.needed_after?;
-    let needed = view.segments.iter().enumerate().filter(|(index, _)| view.last_of(*index) > after);
-    let bytes: u64 = needed.filter_map(|(_, segment)| log.disk().length(&segment.name).ok()).sum();
-    (bytes <= 2 * snapshot.length + LEARNER_BYTES_EXTRA).then_some(after)
+/// Lists the snapshots, valid or not, oldest first.
+fn snapshot_names(data: &dyn Disk) -> Result<Vec<(Zxid, String)>, DiskError> {
+    let named = |name: String| Some((parse_snapshot_name(&name)?, name));
+    let mut names: Vec<_> = data.list()?.into_iter().filter_map(named).collect();
+    names.sort_unstable();
+    Ok(names)
 }
 
-fn remove_segments(log: &LogReader, oldest_kept: &SnapshotInfo) -> Result<usize, DiskError> {
-    let through = needed_by_learner(log, oldest_kept).unwrap_or(oldest_kept.zxid);
-    let through = through.min(oldest_kept.zxid);
+/// Returns the lengths of the segments that end after `zxid`, oldest first.
+fn lengths_after(log: &LogReader, zxid: Zxid) -> Vec<u64> {
+    let view = log.index().view();
+    let later = view.segments.iter().enumerate().filter(|(index, _)| view.last_of(*index) > zxid);
+    later.filter_map(|(_, segment)| log.disk().length(&segment.name).ok()).collect()
+}
+
+/// Returns the zxid after which a learner needs surplus log, unless it is too far behind to catch up,
+/// or the disk has no room for that.
+fn kept_for_learner(data: &dyn Disk, log: &LogReader, oldest_kept: &SnapshotInfo) -> Option<Zxid> {
+    let needed_after = log.index().with(|view| view.needed_after);
+    let after = needed_after.filter(|after| log.base() <= *after && *after < oldest_kept.zxid)?;
+    let bytes: u64 = lengths_after(log, after).iter().sum();
+    let reason = if bytes > 2 * oldest_kept.length + LEARNER_BYTES_EXTRA {
+        "the learner is too far behind"
+    } else if !has_room(data, log, after).unwrap_or(false) {
+        "the disk is short of space"
+    } else {
+        return Some(after);
+    };
+    warn!(bytes, %reason, "not keeping the log for a learner, which may need another snapshot");
+    None
+}
+
+/// Returns whether the log's disk has room for the next two snapshots with the log between them, and
+/// for as much again as the surplus log after `zxid`.
+fn has_room(data: &dyn Disk, log: &LogReader, zxid: Zxid) -> Result<bool, DiskError> {
+    let (names, disk) = (snapshot_names(data)?, log.disk());
+    let (Some((oldest, _)), Some((_, newest))) = (names.first(), names.last()) else {
+        return Ok(true);
+    };
+    let (all, in_use) = (lengths_after(log, zxid), lengths_after(log, *oldest));
+    let surplus = &all[..all.len().saturating_sub(in_use.len())];
+    let log_per_snapshot = in_use.iter().sum::<u64>() / names.len() as u64;
+    // A segment is allocated as a whole.
+    let growth = in_use.iter().copied().fold(log_per_snapshot, u64::max);
+    let snapshot = if data.device() == disk.device() { data.length(newest)? } else { 0 };
+    let bytes = 2 * (snapshot + growth) + surplus.iter().sum::<u64>();
+    let files = (RESERVED_FILES + surplus.len()) as u64;
+    Ok(bytes <= disk.free_space()? && disk.free_files().is_none_or(|free| files <= free))
+}
+
+/// Returns whether a [`purge`] may remove files whose space is needed now. Reads no file. A disk can
+/// be full although it has free space, as under a quota.
+pub(crate) fn is_purge_urgent(
+    snapshots: &SnapshotFiles,
+    log: &LogReader,
+    keep: usize,
+    is_full: bool,
+) -> Result<bool, DiskError> {
+    let names = snapshot_names(snapshots.disk())?;
+    let Some(older) = names.len().checked_sub(keep.max(1)) else { return Ok(false) };
+    let has_surplus = log.index().with(|view| view.has_segment_through(names[older].0));
+    Ok((older > 0 || has_surplus) && (is_full || !has_room(snapshots.disk(), log, Zxid::ZERO)?))
+}
+
+fn remove_segments(log: &LogReader, through: Zxid) -> Result<usize, DiskError> {
     let mut removed = 0;
     loop {
-        let obsolete = log.index().with(|view| {
-            let unneeded = view.segments.len() > 1 && view.last_of(0) <= through;
-            unneeded.then(|| view.segments.remove(0))
-        });
+        let obsolete = log
+            .index()
+            .with(|view| view.has_segment_through(through).then(|| view.segments.remove(0)));
         let Some(segment) = obsolete else { return Ok(removed) };
         retire(&**log.disk(), &segment.name)?;
         // Sync after each removal, so that a crash leaves no gap.

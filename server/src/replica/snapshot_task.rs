@@ -5,14 +5,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tracing::warn;
+use tracing::{debug, warn};
 use znodefs::Zxid;
 use znodefs_core::tree::SnapshotCursor;
 
 use crate::base::clock::Clock;
 use crate::config::ServerConfig;
 use crate::persistence::history::{self, Retention};
-use crate::persistence::{Disk, LogReader, SnapshotError, SnapshotFiles, SnapshotWriter, purge};
+use crate::persistence::{
+    Disk, LogReader, SnapshotError, SnapshotFiles, SnapshotWriter, is_purge_urgent, purge,
+};
 use crate::shared::SharedState;
 use crate::shared::core_event::CoreEvent;
 
@@ -172,6 +174,19 @@ pub(crate) fn purge_old(shared: &SharedState, snapshots: &SnapshotFiles, log: &L
         warn!(%error, "cannot remove old snapshots and logs");
     }
     trim_history(&shared.config, snapshots.disk(), &**log.disk(), &*shared.clock);
+}
+
+/// Trims the history. If space is still short, purges without waiting for the next snapshot, which a
+/// full disk would never take, or for `autopurge.purgeInterval`.
+pub(crate) fn make_room(shared: &SharedState, snapshots: &SnapshotFiles, log: &LogReader) {
+    let Some(policy) = shared.config.purge else { return };
+    trim_history(&shared.config, snapshots.disk(), &**log.disk(), &*shared.clock);
+    let is_full = shared.status.borrow().disk_full;
+    match is_purge_urgent(snapshots, log, policy.snapshots_kept, is_full) {
+        Ok(true) => purge_old(shared, snapshots, log),
+        Ok(false) => {}
+        Err(error) => debug!(%error, "cannot check the free space"),
+    }
 }
 
 /// Removes the history that is too old or too large, or whose space is needed.

@@ -15,7 +15,7 @@ use crate::persistence::snapshot::parse_snapshot_name;
 const FILES_MAX: usize = 10_000;
 
 /// The inodes that the replica may need before the next [`trim`].
-const RESERVED_FILES: usize = 32;
+pub(crate) const RESERVED_FILES: usize = 32;
 
 /// How much history to keep.
 #[derive(Clone, Copy, Debug)]

@@ -47,6 +47,11 @@ impl LogView {
         self.segments.first().map_or(self.last, |segment| segment.previous)
     }
 
+    /// Returns whether the oldest segment is complete, and has no transaction after `zxid`.
+    pub(crate) fn has_segment_through(&self, zxid: Zxid) -> bool {
+        self.segments.len() > 1 && self.last_of(0) <= zxid
+    }
+
     /// Returns the last transaction of the segment at `position`.
     pub(crate) fn last_of(&self, position: usize) -> Zxid {
         self.segments.get(position + 1).map_or(self.last, |next| next.previous)

@@ -5,6 +5,7 @@ use znodefs::Zxid;
 use super::*;
 use crate::persistence::disk::DiskOperation;
 use crate::persistence::disk::memory::Fault;
+use crate::persistence::is_purge_urgent;
 use crate::persistence::log::thread;
 use crate::persistence::purge::Purged;
 use crate::persistence::storage::Storage;
@@ -177,6 +178,24 @@ fn a_purge_keeps_the_log_that_a_learner_still_needs() {
     parts.reader.keep_after(None);
     purge(&parts.snapshots, &parts.reader, 1).unwrap();
     assert_eq!(parts.reader.base(), zxid(50));
+}
+
+#[test]
+fn the_log_for_a_learner_gives_way_when_the_disk_fills_after_the_purge() {
+    let disk = MemoryDisk::new(1);
+    let StorageParts { snapshots, reader, .. } = &sample(&disk);
+    let is_urgent = |keep, is_full| is_purge_urgent(snapshots, reader, keep, is_full).unwrap();
+    reader.keep_after(Some(zxid(5)));
+    purge(snapshots, reader, 2).unwrap();
+    assert_eq!(reader.base(), Zxid::ZERO);
+    assert!(!is_urgent(2, false) && is_urgent(2, true));
+
+    disk.set_capacity(Some(disk.used() * 3 / 2));
+    assert!(is_urgent(2, false));
+    assert!(!is_urgent(3, true), "the log stands in for the third snapshot");
+    purge(snapshots, reader, 2).unwrap();
+    assert_eq!((reader.base(), snapshots.list().unwrap().len()), (zxid(40), 2));
+    assert!(!is_urgent(2, true), "the rest must stay");
 }
 
 #[test]
