@@ -27,7 +27,7 @@ use znodefs_core::session_tracker::LastHeard;
 use znodefs_core::txn::Identity;
 
 use crate::shared::deletions::Deletions;
-use crate::shared::lease::LeaseStart;
+use crate::shared::lease::AtomicLeaseStart;
 use crate::shared::limits::{AddressBuffers, BufferShare, FREE_BUFFER_BYTES, Limits};
 use crate::shared::metrics::{LatencyMeter, Metrics, SentPackets};
 
@@ -197,7 +197,7 @@ pub struct Connection {
     /// When the client last sent a request.
     pub last_heard: LastHeard,
     /// When the leader is known to have renewed the session, for its [lease](super::lease).
-    pub(crate) renewed: LeaseStart,
+    pub(crate) renewed: AtomicLeaseStart,
     limits: Arc<Limits>,
     outbox: Mutex<Outbox>,
     wake: Notify,
@@ -218,7 +218,7 @@ impl Connection {
             address_number: 0,
             established_ms,
             last_heard: LastHeard::at(now_ms),
-            renewed: LeaseStart::default(),
+            renewed: AtomicLeaseStart::default(),
             outbox: Mutex::new(Outbox {
                 buffer: BytesMut::new(),
                 pending: VecDeque::new(),

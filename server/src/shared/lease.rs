@@ -15,33 +15,93 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 
 use super::SharedState;
 use super::connection::{Connection, ConnectionId, Outbox, Phase};
 
-/// A monotonic time in milliseconds from which a lease runs. Only the core thread sets it.
-#[derive(Debug)]
-pub(crate) struct LeaseStart(AtomicU64);
+/// The time from which a lease runs. A later one is greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LeaseStart {
+    /// Nothing vouches for the session.
+    #[default]
+    Unconfirmed,
+    /// In milliseconds of the monotonic clock. It is negative before the start of the process.
+    At(i64),
+    /// No other member can end the session unnoticed.
+    Unlimited,
+}
 
 impl LeaseStart {
-    /// The value where no other member can end the session unnoticed.
-    pub(crate) const UNLIMITED: u64 = u64::MAX;
-
-    pub(crate) fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+    pub(crate) fn at(time_ms: u64) -> LeaseStart {
+        LeaseStart::before(time_ms, 0)
     }
 
-    pub(crate) fn set(&self, at_ms: u64) {
-        self.0.store(at_ms, Ordering::Relaxed);
+    /// Returns the start that had this age at `time_ms`.
+    pub(crate) fn before(time_ms: u64, age_ms: u64) -> LeaseStart {
+        time_ms.checked_signed_diff(age_ms).map_or(LeaseStart::Unconfirmed, LeaseStart::At)
+    }
+
+    /// Returns how long ago it was, which is longer than any timeout if it is unconfirmed.
+    pub(crate) fn age_ms(self, now_ms: u64) -> u64 {
+        match self {
+            LeaseStart::Unconfirmed => u64::MAX,
+            LeaseStart::At(time_ms) => now_ms.saturating_sub_signed(time_ms),
+            LeaseStart::Unlimited => 0,
+        }
     }
 }
 
-impl Default for LeaseStart {
-    fn default() -> LeaseStart {
-        LeaseStart(AtomicU64::new(LeaseStart::UNLIMITED))
+/// A [`LeaseStart`] that only the core thread sets, and any thread reads. It is unlimited at first.
+#[derive(Debug)]
+pub(crate) struct AtomicLeaseStart(AtomicI64);
+
+impl AtomicLeaseStart {
+    pub(crate) fn get(&self) -> LeaseStart {
+        match self.0.load(Ordering::Relaxed) {
+            i64::MIN => LeaseStart::Unconfirmed,
+            i64::MAX => LeaseStart::Unlimited,
+            time_ms => LeaseStart::At(time_ms),
+        }
+    }
+
+    pub(crate) fn set(&self, start: LeaseStart) {
+        let encoded = match start {
+            LeaseStart::Unconfirmed => i64::MIN,
+            LeaseStart::Unlimited => i64::MAX,
+            LeaseStart::At(time_ms) => time_ms,
+        };
+        self.0.store(encoded, Ordering::Relaxed);
+    }
+}
+
+impl Default for AtomicLeaseStart {
+    fn default() -> AtomicLeaseStart {
+        AtomicLeaseStart(AtomicI64::new(i64::MAX))
+    }
+}
+
+impl Connection {
+    /// Returns the last renewal of the session, if the client has sent anything since.
+    pub(crate) fn outdated_renewal(&self) -> Option<LeaseStart> {
+        Some(self.renewed.get()).filter(|start| *start <= LeaseStart::at(self.last_heard.get()))
+    }
+
+    /// Returns whether the lease has ended. Reads the clock only if the lease is limited.
+    pub(crate) fn has_lease_ended(
+        &self,
+        outbox: &Outbox,
+        quorum: LeaseStart,
+        now_ms: impl FnOnce() -> u64,
+    ) -> bool {
+        // A client that has sent nothing since the last renewal is not misled by this member.
+        let start = self.outdated_renewal().map_or(quorum, |renewed| renewed.min(quorum));
+        outbox.phase == Phase::Established
+            && !outbox.read_only
+            && start != LeaseStart::Unlimited
+            && outbox.timeout_ms * 2 / 3 <= start.age_ms(now_ms())
     }
 }
 
@@ -49,22 +109,12 @@ impl Default for LeaseStart {
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     /// When a quorum last followed the leader. On a learner, not after its last answered report.
-    pub quorum: LeaseStart,
+    pub quorum: AtomicLeaseStart,
     /// The connections with withheld output.
     waiting: Mutex<BTreeMap<ConnectionId, Arc<Connection>>>,
 }
 
 impl Leases {
-    /// Returns when the lease of a connection ends, unless it is unlimited.
-    pub(crate) fn end_ms(&self, connection: &Connection, outbox: &Outbox) -> Option<u64> {
-        // A client that has sent nothing since the last renewal is not misled by this member.
-        let renewed_ms = Some(connection.renewed.get())
-            .filter(|renewed_ms| *renewed_ms <= connection.last_heard.get());
-        let start_ms = self.quorum.get().min(renewed_ms.unwrap_or(LeaseStart::UNLIMITED));
-        let applies = outbox.phase == Phase::Established && !outbox.read_only;
-        (applies && start_ms != LeaseStart::UNLIMITED).then(|| start_ms + outbox.timeout_ms * 2 / 3)
-    }
-
     /// Wakes the connections that wait, after a renewal.
     pub(crate) fn wake_waiting(&self) {
         let waiting = std::mem::take(&mut *self.waiting.lock());
@@ -80,8 +130,7 @@ impl Leases {
 impl SharedState {
     /// Returns whether the lease of a connection has ended.
     fn withholds(&self, connection: &Connection, outbox: &Outbox) -> bool {
-        let end_ms = self.leases.end_ms(connection, outbox);
-        end_ms.is_some_and(|end_ms| end_ms <= self.clock.monotonic_ms())
+        connection.has_lease_ended(outbox, self.leases.quorum.get(), || self.clock.monotonic_ms())
     }
 
     /// Returns whether the output of a connection is withheld. The next renewal then wakes its task.
@@ -107,14 +156,17 @@ mod tests {
 
     #[test]
     fn a_lease_runs_from_the_quorum_and_from_the_renewal_of_a_client_that_has_spoken_since() {
-        const NONE: u64 = LeaseStart::UNLIMITED;
+        use LeaseStart::{At, Unconfirmed, Unlimited};
         for (quorum, renewed, heard, end) in [
-            (NONE, NONE, 500, None),
-            (400, NONE, 500, Some(6_400)),
-            (400, 100, 500, Some(6_100)),
-            (400, 100, 50, Some(6_400)),
-            (50, 100, 500, Some(6_050)),
-            (NONE, 0, 500, Some(6_000)),
+            (Unlimited, Unlimited, 500, None),
+            (At(400), Unlimited, 500, Some(6_400)),
+            (At(400), At(100), 500, Some(6_100)),
+            (At(400), At(100), 50, Some(6_400)),
+            (At(50), At(100), 500, Some(6_050)),
+            (Unlimited, At(0), 500, Some(6_000)),
+            (LeaseStart::before(100, 1_100), At(100), 500, Some(5_000)),
+            (Unlimited, Unconfirmed, 500, Some(0)),
+            (Unconfirmed, Unlimited, 500, Some(0)),
         ] {
             let peer = "127.0.0.1:1".parse().unwrap();
             let connection = Connection::new(ConnectionId(1), peer, 0, heard, Arc::default());
@@ -122,7 +174,9 @@ mod tests {
             (outbox.phase, outbox.timeout_ms) = (Phase::Established, 9_000);
             leases.quorum.set(quorum);
             connection.renewed.set(renewed);
-            assert_eq!(leases.end_ms(&connection, &outbox), end, "{quorum} {renewed} {heard}");
+            let has_ended = |now| connection.has_lease_ended(&outbox, leases.quorum.get(), || now);
+            let found = (0..10_000).find(|now| has_ended(*now));
+            assert_eq!(found, end, "{quorum:?} {renewed:?} {heard}");
         }
     }
 }

@@ -67,6 +67,7 @@ pub(super) struct LeaseTimer {
     last_ms: Option<u64>,
     /// Until when clients stay connected without a confirmation.
     excused_until_ms: u64,
+    serving_since_ms: u64,
 }
 
 impl LeaseTimer {
@@ -75,7 +76,7 @@ impl LeaseTimer {
         let interval_ms = (ping_interval_ms * 5 / 4)
             .min(session_timeout_min_ms / REPORTS_PER_TIMEOUT)
             .max(INTERVAL_MIN_MS);
-        LeaseTimer { interval_ms, last_ms: None, excused_until_ms: 0 }
+        LeaseTimer { interval_ms, last_ms: None, excused_until_ms: 0, serving_since_ms: 0 }
     }
 
     pub(super) fn next_due_ms(&self) -> u64 {
@@ -117,10 +118,14 @@ impl Driver {
     pub(super) fn begin_leases(&mut self, leads: bool) -> CoreResult {
         let reports = self.sends_reports();
         self.replica.begin_leases(reports);
-        self.shared.leases.quorum.set(if leads || reports { 0 } else { LeaseStart::UNLIMITED });
+        self.shared.leases.quorum.set(if leads || reports {
+            LeaseStart::Unconfirmed
+        } else {
+            LeaseStart::Unlimited
+        });
         self.lease_timer.last_ms = None;
         // The first round trip is still to come.
-        self.lease_timer.excuse(self.now.monotonic_ms + 2 * self.lease_timer.interval_ms);
+        self.lease_timer.serving_since_ms = self.now.monotonic_ms;
         self.maintain_leases()?;
         self.shared.leases.wake_waiting();
         Ok(())
@@ -142,7 +147,8 @@ impl Driver {
             return Ok(());
         }
         if self.lease_timer.excused_until_ms <= now_ms {
-            self.replica.disconnect_unconfirmed_clients(&self.shared.leases);
+            let serving_ms = now_ms - self.lease_timer.serving_since_ms;
+            self.replica.disconnect_unconfirmed_clients(&self.shared.leases, serving_ms);
         }
         let all = self.connections.iter();
         let backlogs = all.map(|(connection, one)| (one.peer, self.io.unsent_bytes(*connection)));
@@ -263,7 +269,7 @@ impl Driver {
         let trips = &mut one.round_trips;
         trips.followed_ms = trips.followed_ms.max(report.renewal_ms.min(sent_ms));
         self.update_quorum_time();
-        let quorum_age_ms = sent_ms.saturating_sub(self.shared.leases.quorum.get());
+        let quorum_age_ms = self.shared.leases.quorum.get().age_ms(sent_ms);
         let (report_ms, ended) = (report.sent_ms, self.replica.renew_sessions(&report.sessions));
         let renewal = Renewal { epoch, sent_ms, report_ms, quorum_age_ms, ended };
         self.send_lease_message(&[route], &LeaseMessage::Renewal(renewal))
@@ -286,7 +292,7 @@ impl Driver {
         trips.renewal_ms = trips.renewal_ms.max(renewal.sent_ms);
         self.replica.sessions_renewed(renewal.report_ms, &renewal.ended);
         let leases = &self.shared.leases;
-        let quorum_ms = renewal.report_ms.saturating_sub(renewal.quorum_age_ms);
+        let quorum_ms = LeaseStart::before(renewal.report_ms, renewal.quorum_age_ms);
         leases.quorum.set(quorum_ms.max(leases.quorum.get()));
         leases.wake_waiting();
     }
@@ -297,16 +303,19 @@ impl Driver {
         let followed_ms = self.zab.quorum().reached_by_quorum(|id| {
             let of_member = self.connections.values().filter(|one| one.peer == id && !one.outgoing);
             match id == own {
-                true => LeaseStart::UNLIMITED,
-                false if !synced.contains(&id) => 0,
+                true => LeaseStart::Unlimited,
+                false if !synced.contains(&id) => LeaseStart::Unconfirmed,
                 // A newer connection may not have replaced the older one yet.
-                false => of_member.map(|one| one.round_trips.followed_ms).min().unwrap_or(0),
+                false => of_member
+                    .map(|one| one.round_trips.followed_ms)
+                    .min()
+                    .map_or(LeaseStart::Unconfirmed, LeaseStart::at),
             }
         });
         let leases = &self.shared.leases;
         let known_ms = leases.quorum.get();
         // A leader that was a quorum by itself has been one until now.
-        let quorum_ms = followed_ms.max(known_ms.min(self.now.monotonic_ms));
+        let quorum_ms = followed_ms.max(known_ms.min(LeaseStart::at(self.now.monotonic_ms)));
         if quorum_ms != known_ms {
             leases.quorum.set(quorum_ms);
             leases.wake_waiting();

@@ -38,8 +38,8 @@ impl Replica {
     /// Begins the lease of a connection, before the leader is asked about its session.
     pub(in crate::replica) fn begin_lease(&self, connection: &Connection) {
         connection.renewed.set(match self.role_state.reported {
-            Some(_) => self.now.monotonic_ms,
-            None => LeaseStart::UNLIMITED,
+            Some(_) => LeaseStart::at(self.now.monotonic_ms),
+            None => LeaseStart::Unlimited,
         });
     }
 
@@ -73,8 +73,8 @@ impl Replica {
         let Some(reported) = &mut self.role_state.reported else { return Vec::new() };
         for (session_id, connection) in &self.by_session {
             if self.local.open.contains(*session_id) {
-                connection.renewed.set(now_ms);
-            } else if connection.renewed.get() <= connection.last_heard.get() {
+                connection.renewed.set(LeaseStart::at(now_ms));
+            } else if connection.outdated_renewal().is_some() {
                 reported.0.entry(connection.id).or_insert_with(|| Unrenewed {
                     connection: Arc::clone(connection),
                     session_id: *session_id,
@@ -106,7 +106,7 @@ impl Replica {
                 return false;
             }
             let Connection { renewed, last_heard, .. } = &*one.connection;
-            renewed.set(report_ms.max(renewed.get()));
+            renewed.set(LeaseStart::at(report_ms).max(renewed.get()));
             report_ms <= last_heard.get()
         });
     }
@@ -115,15 +115,15 @@ impl Replica {
     pub(super) fn end_lease_if_expired(&self, session_id: SessionId) {
         let is_closing = self.sessions.contains(session_id) && !self.sessions.is_open(session_id);
         if let Some(connection) = self.by_session.get(&session_id).filter(|_| is_closing) {
-            connection.renewed.set(0);
+            connection.renewed.set(LeaseStart::Unconfirmed);
         }
     }
 
     /// Disconnects the clients whose lease has ended and will not be renewed soon, since nothing was
     /// confirmed for a third of their timeout. They have time to move to another member.
-    pub(crate) fn disconnect_unconfirmed_clients(&self, leases: &Leases) {
+    pub(crate) fn disconnect_unconfirmed_clients(&self, leases: &Leases, serving_ms: u64) {
         let now_ms = self.now.monotonic_ms;
-        let unconfirmed_ms = now_ms.saturating_sub(leases.quorum.get());
+        let unconfirmed_ms = leases.quorum.get().age_ms(now_ms).min(serving_ms);
         if unconfirmed_ms < self.config.session_timeout_min.as_millis() as u64 / 3 {
             return;
         }
@@ -131,7 +131,7 @@ impl Replica {
         for connection in self.by_session.values() {
             let outbox = connection.outbox();
             let is_due = outbox.timeout_ms / 3 <= unconfirmed_ms
-                && leases.end_ms(connection, &outbox).is_some_and(|end_ms| end_ms <= now_ms);
+                && connection.has_lease_ended(&outbox, leases.quorum.get(), || now_ms);
             drop(outbox);
             if is_due {
                 connection.close();
