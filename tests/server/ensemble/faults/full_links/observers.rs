@@ -5,9 +5,7 @@ use std::time::Duration;
 use znodefs::wire::Request;
 use znodefs_tests::deadline::pause;
 use znodefs_tests::narrow_link::NarrowLink;
-use znodefs_tests::{
-    Deadline, Ensemble, Feature, Network, SmallDisk, WireClient, leadership, wait_until,
-};
+use znodefs_tests::{Ensemble, Feature, Network, SmallDisk, WireClient, leadership, wait_until};
 
 use super::{ROUND_TRIP, TIMEOUTS, TRANSFER_LIMIT};
 
@@ -81,13 +79,17 @@ fn a_distant_observer_keeps_its_clients_when_the_leader_hands_over() {
     let network = ensemble.network().expect("a network");
     let mut client = network.on(OBSERVER, || WireClient::connect(&ensemble.address(OBSERVER)));
     let voters = VOTERS.map(|id| ensemble.address(id)).join(",");
-    for _ in 0..4 {
-        leadership::appoint(&voters, ensemble.leader() % 3 + 1, TRANSFER_LIMIT);
-        let end = Deadline::after(Duration::from_secs(2));
-        while !end.has_passed() {
-            let answer = client.try_call(&Request::Exists { path: "/", watch: false });
-            assert!(answer.is_ok(), "{}", ensemble.log_text(OBSERVER));
-            pause(Duration::from_millis(100));
+    let operator = std::thread::spawn(move || {
+        for successor in [1, 2, 3, 1] {
+            leadership::appoint(&voters, successor, TRANSFER_LIMIT);
+            // Longer than the observer holds its clients.
+            pause(Duration::from_secs(2));
         }
+    });
+    while !operator.is_finished() {
+        let answer = client.try_call(&Request::Exists { path: "/", watch: false });
+        assert!(answer.is_ok(), "{}", ensemble.log_text(OBSERVER));
+        pause(Duration::from_millis(100));
     }
+    operator.join().expect("four transfers");
 }
