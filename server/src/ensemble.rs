@@ -9,6 +9,7 @@ mod core;
 mod disk;
 mod driver;
 mod heartbeat;
+mod leases;
 pub(crate) mod log_read;
 pub(crate) mod member_io;
 pub(crate) mod membership;

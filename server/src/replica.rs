@@ -49,6 +49,7 @@ use crate::shared::connection::{Connection, ConnectionId};
 use crate::shared::core_event::CoreEvent;
 use crate::shared::database::Database;
 use crate::shared::metrics::Metrics;
+pub(crate) use sessions::renewals::Clients;
 
 use audit_trail::AuditTrail;
 #[cfg(test)]

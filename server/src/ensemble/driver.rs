@@ -21,6 +21,7 @@ use znodefs_core::request_processor::EnsembleView;
 use znodefs_core::zab::{self, DiskTicket, PeerConnectionId, RoleKind};
 
 use super::disk::{DiskProgress, MemberDisk};
+use super::leases::{Effect as LeaseEffect, Event as LeaseEvent, LeaseKeeper, Route};
 use super::member_io::MemberIo;
 use super::message::{self, LeaseMessage, Message, ReceivedMessage, SharedIdentity};
 use super::read_only::ReadOnlyMode;
@@ -38,7 +39,6 @@ use crate::shared::core_event::{CoreEvent, MemberEvent};
 use crate::shared::status::{ReplicaRole, ReplicaStatus};
 use full_disk::FullDisk;
 use group_commit::GroupCommitDelay;
-use leases::{LeaseTimer, RoundTrips, Route};
 use waiting::WaitingReport;
 
 /// Time limit for handing over the leadership at shutdown.
@@ -55,7 +55,6 @@ const DIRECT_SENDS_MAX: usize = 4;
 pub(super) struct QuorumConnection {
     pub peer: zab::ServerId,
     pub outgoing: bool,
-    round_trips: RoundTrips,
 }
 
 /// A member of an ensemble.
@@ -74,7 +73,8 @@ pub struct Driver {
     pub(super) read_only: ReadOnlyMode,
     full_disk: FullDisk,
     group_commit: GroupCommitDelay,
-    lease_timer: LeaseTimer,
+    leases: LeaseKeeper,
+    lease_effects: Vec<LeaseEffect>,
     /// Whether it has logged that it waits with restored data.
     has_ignored_votes: bool,
     waiting: WaitingReport,
@@ -130,7 +130,8 @@ impl Driver {
         }
         let timeout_min_ms = parts.shared.config.session_timeout_min.as_millis() as u64;
         Driver {
-            lease_timer: LeaseTimer::new(parts.zab.ping_interval_ms(), timeout_min_ms),
+            leases: LeaseKeeper::new(parts.zab.ping_interval_ms(), timeout_min_ms),
+            lease_effects: Vec::new(),
             shared: parts.shared,
             environment: parts.environment,
             replica: parts.replica,
@@ -243,7 +244,7 @@ impl Driver {
         let stop = self.stop_by_ms.unwrap_or(u64::MAX);
         let read_only = self.read_only.next_due_ms(self.delivered());
         let zab = self.running.next_turn_ms(self.zab.deadline());
-        let zab = zab.min(self.lease_timer.next_due_ms());
+        let zab = zab.min(self.leases.deadline().unwrap_or(u64::MAX));
         let disk = self.full_disk.next_due_ms();
         let proposal = match self.effects.append.ends.is_empty() {
             true => u64::MAX,
@@ -381,7 +382,7 @@ impl Driver {
                 Ok(notification) if !self.admits(peer, &notification)? => Ok(()),
                 Ok(notification) => {
                     if notification == zab::Notification::heartbeat() {
-                        self.note_heartbeat(peer);
+                        self.tell_leases(LeaseEvent::Heartbeat(peer));
                     }
                     self.learn_leader_address(peer, &notification);
                     self.learn_own_host(&notification);
@@ -399,9 +400,8 @@ impl Driver {
     fn on_port_event(&mut self, event: PortEvent) -> CoreResult {
         match event {
             PortEvent::Connected { connection, peer, outgoing } => {
-                let round_trips = RoundTrips::new(self.now.monotonic_ms);
-                self.connections
-                    .insert(connection, QuorumConnection { peer, outgoing, round_trips });
+                self.tell_leases(LeaseEvent::Connected { connection, peer, outgoing });
+                self.connections.insert(connection, QuorumConnection { peer, outgoing });
                 self.waiting.reached(peer);
                 if !outgoing && let Some(identity) = self.disk.identity().cloned() {
                     self.send_identity(connection, identity)?;
@@ -415,7 +415,7 @@ impl Driver {
                 self.step(zab::Event::ConnectFailed { peer })
             }
             PortEvent::Disconnected { connection, reason } => {
-                let Some(lost) = self.connections.remove(&connection) else { return Ok(()) };
+                let Some(lost) = self.forget_connection(connection) else { return Ok(()) };
                 info!(peer = %lost.peer, %reason, "lost quorum connection");
                 self.forget_snapshot(connection);
                 self.step(zab::Event::Disconnected(PeerConnectionId(connection)))
@@ -507,7 +507,7 @@ impl Driver {
 
     /// Passes the sessions that were active on this learner to the protocol, for its next ping.
     fn collect_touched(&mut self) -> CoreResult {
-        if !self.sends_reports() {
+        if !self.leases.sends_reports() {
             self.replica.take_touched(&mut self.effects);
         }
         for event in std::mem::take(&mut self.effects.zab) {
@@ -580,12 +580,17 @@ impl Driver {
 
     /// Closes a connection. It has no `reason` if the log shows a change of role instead.
     fn disconnect(&mut self, connection: u64, reason: Option<&str>) {
-        if let (Some(closed), Some(reason)) = (self.connections.remove(&connection), reason) {
+        if let (Some(closed), Some(reason)) = (self.forget_connection(connection), reason) {
             let unsent_bytes = self.io.unsent_bytes(connection);
             warn!(peer = %closed.peer, %reason, unsent_bytes, "closed quorum connection");
         }
         self.forget_snapshot(connection);
         self.io.disconnect(connection);
+    }
+
+    fn forget_connection(&mut self, connection: u64) -> Option<QuorumConnection> {
+        self.tell_leases(LeaseEvent::Disconnected(connection));
+        self.connections.remove(&connection)
     }
 
     pub(super) fn forget_snapshot(&mut self, connection: u64) {

@@ -24,7 +24,6 @@ use znodefs_core::{codec, zab};
 use super::forwarded_request::{ForwardedIdentities, ForwardedRequest};
 use super::sessions::NO_SESSION;
 use super::sessions::moves::MOVE;
-use super::sessions::renewals::Reported;
 use super::submitted::{Origin, ReadyReply, Submission, SubmittedRequests, SyncFor, WaitingClient};
 use super::{Effects, Replica};
 use crate::error::FatalError;
@@ -79,8 +78,8 @@ pub(super) struct RoleState {
     released: Vec<Arc<Connection>>,
     /// When active sessions were last reported to the leader.
     touches_sent_ms: u64,
-    /// Learner: the sessions that wait for a renewal; `None` if the leader answers no reports.
-    pub reported: Option<Reported>,
+    /// Whether the leases of its clients need renewals from the leader.
+    pub reports: bool,
     /// Clients that may still wait for the reply to their connect request, with session and timeout.
     pub connecting: Vec<(Arc<Connection>, SessionId, i32)>,
 }
@@ -201,7 +200,7 @@ impl Replica {
         if let Some(audit) = &mut self.audit {
             audit.abandon(is_kept);
         }
-        role_state.reported = None;
+        role_state.reports = false;
         role_state.connecting.clear();
         role_state.identities.clear();
         role_state.revalidations.clear();

@@ -16,6 +16,7 @@ use super::*;
 use crate::shared::connection::{Phase, RawRequest, UnansweredRequest};
 use crate::shared::core_event::{CoreEvent, WriteRequest};
 use crate::shared::database::Database;
+use crate::shared::lease::LeaseStart;
 
 struct Core {
     replica: Replica,
@@ -173,6 +174,26 @@ fn nothing_is_applied_or_answered_before_it_is_committed() {
     assert_eq!(replies(&connection), [(1, Zxid::new(Epoch(7), 2), 0)]);
     core.commit_all();
     assert_eq!(replies(&connection), [(2, Zxid::new(Epoch(7), 3), 0)]);
+}
+
+#[test]
+fn reports_renew_a_session_until_it_expires_which_ends_its_lease_at_once() {
+    let mut core = Core::new();
+    let connection = core.connect();
+    let (session_id, unknown) = (connection.outbox().session_id, SessionId(1));
+    let report = [(session_id, 10_000), (unknown, 10_000)];
+    for _ in 0..3 {
+        core.now.monotonic_ms += 9_000;
+        core.replica.tick(core.now, &mut core.effects);
+        assert_eq!(core.replica.renew_sessions(&report), [unknown]);
+    }
+    assert_eq!(connection.renewed.get(), LeaseStart::Unlimited);
+
+    // Its end is not committed yet.
+    core.now.monotonic_ms += 20_000;
+    core.replica.tick(core.now, &mut core.effects);
+    assert_eq!(core.replica.renew_sessions(&report), [unknown, session_id]);
+    assert_eq!(connection.renewed.get(), LeaseStart::Unconfirmed);
 }
 
 #[test]

@@ -10,7 +10,7 @@
 //! | a quorum has followed that leader | a successor begins later, and gives each session its full timeout |
 //!
 //! The connection's *lease* is the first two thirds of that span, which leaves its client a third to
-//! move. The core thread learns both times (`ensemble::driver::leases`). The connection's task
+//! move. The core thread learns both times (`ensemble::leases`). The connection's task
 //! compares them with the clock, so a lease also ends while the core thread is stuck.
 
 use std::collections::BTreeMap;
@@ -84,6 +84,11 @@ impl Default for AtomicLeaseStart {
 }
 
 impl Connection {
+    /// Begins the lease. Only a member that `reports` to a leader waits for renewals.
+    pub(crate) fn begin_lease(&self, reports: bool, now_ms: u64) {
+        self.renewed.set(if reports { LeaseStart::at(now_ms) } else { LeaseStart::Unlimited });
+    }
+
     /// Returns the last renewal of the session, if the client has sent anything since.
     pub(crate) fn outdated_renewal(&self) -> Option<LeaseStart> {
         Some(self.renewed.get()).filter(|start| *start <= LeaseStart::at(self.last_heard.get()))

@@ -165,7 +165,7 @@ impl Driver {
         }
         self.replica.start_serving(leads, epoch);
         self.replica.set_logs_moves(self.zab.keeps_clients());
-        self.begin_leases(leads)?;
+        self.begin_leases(leads, epoch)?;
         self.replica.confirm_held_clients(&mut self.effects);
         self.read_only.service_started();
         self.save_initial_configuration()?;
