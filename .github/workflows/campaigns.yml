@@ -19,7 +19,13 @@ jobs:
         with:
           persist-credentials: false
       - id: list
-        run: echo "names=$(scripts/campaigns/all --list | jq --raw-input . | jq --slurp --compact-output .)" >>"$GITHUB_OUTPUT"
+        run: |
+          names=$(scripts/campaigns/all --list | jq --raw-input . | jq --slurp --compact-output .)
+          echo "names=$names" >>"$GITHUB_OUTPUT"
+          echo "::warning::skipped campaigns: $SKIP"
+        env:
+          # Its nodes need cgroup v1, and GitHub's runners have v2.
+          SKIP: kubernetes
   campaign:
     name: ${{ matrix.name }}
     needs: list
