@@ -344,6 +344,7 @@ fn backups_can_be_disabled_or_limited_in_their_rate() {
 }
 
 #[test]
+#[ignore = "only releases before 0.7 store such quotas: scripts/test-upgrade runs it"]
 fn malformed_quotas_of_the_last_release_open_and_can_be_restored() {
     let Some(release) = LastRelease::find() else { return };
     let mut source = Ensemble::configure(1, 0, "enforceQuota=true\n");
@@ -355,10 +356,7 @@ fn malformed_quotas_of_the_last_release_open_and_can_be_restored() {
         client.create(path, None);
     }
     let malformed = b"countHardLimit=1,byteHardLimit=1k";
-    if client.create_with(limits, Some(malformed), CreateMode::Persistent).is_err() {
-        // Releases since 0.7 store no such value.
-        return;
-    }
+    client.create(limits, Some(malformed));
     client.create("/zookeeper/quota/zookeeper_limits", Some(b"count=1"));
     drop(client);
     source.stop(1);
