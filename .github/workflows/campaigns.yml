@@ -46,6 +46,11 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD" && mkdir -p target
+      # Other versions of GNU coreutils come from conda-forge.
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
+        if: matrix.name == 'tools'
+        with:
+          init-shell: none
       - run: scripts/campaigns/all --only "$NAME" 2>&1 | tee target/campaign.log
         env:
           NAME: ${{ matrix.name }}
