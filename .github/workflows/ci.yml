@@ -52,3 +52,17 @@ jobs:
             target/ci.log
             target/tmpfs
             target/tools/sets/*.log
+  # Not a part of .ci/run, which must work without access to GitHub.
+  advisories:
+    runs-on: ubuntu-latest
+    container: rust:1.95-bookworm
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@34e114876b0b11c390a56381ad16ebd13914f8d5 # v4.3.1
+        with:
+          persist-credentials: false
+      - uses: actions/cache@0057852bfaa89a56745cba8c7296529d2fc39830 # v4.3.0
+        with:
+          path: target/tools
+          key: advisories-${{ hashFiles('scripts/lib/install.sh') }}
+      - run: scripts/campaigns/advisories
