@@ -61,7 +61,7 @@ Queries the servers of --servers and, if one of them is serving, all members lis
 --servers. Each member has one row; one whose address is unknown is listed as server.N.
 
 Columns: address, ID, role, last transaction applied, transactions behind the leader, sessions,
-connections. A '-' means unknown. IDs and sessions require mntr in the server's
+connections. A '-' means unknown. The number of sessions requires mntr in the server's
 4lw.commands.whitelist. A row ends with a warning if a certificate of the server is invalid or
 expires within 14 days.
 

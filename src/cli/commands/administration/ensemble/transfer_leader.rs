@@ -18,8 +18,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Make another server the leader
 ///
 /// The leader completes the writes in progress and appoints its successor, without an election.
-/// Clients of all servers reconnect and keep their sessions. Prints the new leader. Makes one
-/// attempt: if the successor cannot take over, the servers elect a leader and the command fails.
+/// Clients keep their sessions, and by default their connections too. Prints the new leader. Makes
+/// one attempt: if the successor cannot take over, the servers elect a leader and the command
+/// fails.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
