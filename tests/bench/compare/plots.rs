@@ -22,6 +22,12 @@ fn thousands(value: &f64) -> String {
     }
 }
 
+/// Labels only 1, 2 and 5 of each decade: on a logarithmic axis, the others would overlap.
+fn sparse_thousands(value: &f64) -> String {
+    let label = thousands(value);
+    if label.starts_with(['1', '2', '5']) { label } else { String::new() }
+}
+
 /// Draws the throughput over the share of reads.
 pub fn throughput(file: &Path, results: &Results, reads: &[u64]) -> Result<()> {
     let curves: Vec<Vec<(u64, f64)>> =
@@ -43,7 +49,7 @@ pub fn throughput(file: &Path, results: &Results, reads: &[u64]) -> Result<()> {
         .configure_mesh()
         .x_desc("% reads")
         .y_desc("requests per second, logarithmic")
-        .y_label_formatter(&thousands)
+        .y_label_formatter(&sparse_thousands)
         .label_style(FONT)
         .axis_desc_style(FONT)
         .light_line_style(WHITE.mix(0.0))
