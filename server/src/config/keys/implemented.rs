@@ -41,7 +41,8 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         "clientPort",
         PORT,
         |d, port| d.client_port = Some(port as u16),
-        "Port for clients; 0 picks a free port. Required unless server.N or secureClientPort has one",
+        "Port for clients; 0 picks a free port. Required unless the replica's server.N line has \
+         one, or secureClientPort is set",
     ),
     text(
         "clientPortAddress",

@@ -226,7 +226,7 @@ pub(super) static UNSUPPORTED: &[Setting] = &[
         "connectToLearnerMasterLimit",
         "Ticks to connect to the leader; initLimit includes them",
     ),
-    ignored("cnxTimeout", "Milliseconds to connect for an election; always 5000"),
+    ignored("cnxTimeout", "Milliseconds to connect for an election; always 2000"),
     ignored("quorumCnxnTimeoutMs", "Silence after which an election connection ends"),
     ignored("tcpKeepAlive", "Whether idle connections of replicas are probed; they always are"),
     ignored("fastleader.*", "Time between two notifications of an election"),
