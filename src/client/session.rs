@@ -294,6 +294,7 @@ impl<T> ClientSession<T> {
     ) {
         if self.in_flight.is_empty() {
             self.waiting_since = now;
+            self.ping_before_upload(batch.bytes.len(), now);
         }
         for request in batch.requests {
             if request.op_code == OpCode::CloseSession {
@@ -690,6 +691,14 @@ impl<T> ClientSession<T> {
         self.last_sent.min(self.last_received.max(self.last_ping)) + self.timeout / 3
     }
 
+    fn ping(&mut self, now: Duration) {
+        let mut out = BytesMut::new();
+        put_request(&mut out, xid::PING, &Request::Ping);
+        self.outgoing.push_back(out.freeze());
+        (self.last_sent, self.last_ping) = (now, now);
+        self.is_ping_first |= self.in_flight.is_empty();
+    }
+
     /// Returns when the session is in doubt, since the server has been silent.
     fn silent_at(&self) -> Duration {
         self.last_received + self.timeout * 2 / 3
@@ -724,12 +733,7 @@ impl<T> ClientSession<T> {
                     handler.deliver(Delivery::State(SessionState::Suspended));
                 }
                 if self.ping_at() <= now {
-                    let mut out = BytesMut::new();
-                    put_request(&mut out, xid::PING, &Request::Ping);
-                    self.outgoing.push_back(out.freeze());
-                    self.last_sent = now;
-                    self.last_ping = now;
-                    self.is_ping_first |= self.in_flight.is_empty();
+                    self.ping(now);
                 }
             }
             _ => self.fail_unsent_after_timeout(now, handler),

@@ -4,16 +4,20 @@
 //! The kernel of a frozen server acknowledges bytes too, until its buffer is full. Two rules keep
 //! that from delaying the move to another server:
 //!
-//! - An upload does not explain why a ping that was sent before it has no reply. So one that counts
-//!   has begun within a third of the timeout after the server's last packet.
-//! - Only recent progress keeps the connection.
+//! - A ping precedes a long request. The upload does not explain why that ping has no reply, and so
+//!   counts only after it.
+//! - Only recent progress keeps the connection, since the server may freeze during the upload.
 
 use std::time::Duration;
 
 use super::ClientSession;
 
-/// The share of the session timeout for which an upload may stall, as for a retransmission.
-const STALLS_PER_TIMEOUT: u32 = 6;
+/// The share of the session timeout for which an upload may stall, as for retransmissions. The reply
+/// to an idle client's ping may take as long.
+const STALLS_PER_TIMEOUT: u32 = 3;
+
+/// The length in bytes from which a request is long.
+const LONG_REQUEST: usize = 64 << 10;
 
 /// The number of looks at an upload within the session timeout. Progress is dated by its look.
 const LOOKS_PER_TIMEOUT: u32 = 24;
@@ -28,6 +32,13 @@ pub(super) struct Upload {
 }
 
 impl<T> ClientSession<T> {
+    /// Sends a ping if the next `length` bytes may take long.
+    pub(super) fn ping_before_upload(&mut self, length: usize, now: Duration) {
+        if length >= LONG_REQUEST && self.is_attached() {
+            self.ping(now);
+        }
+    }
+
     /// Looks at the progress of the oldest request. `in_socket` is the number of bytes that were
     /// written to the socket and are not acknowledged yet.
     ///

@@ -53,8 +53,9 @@ fn bytes_that_only_the_kernel_of_a_hanging_server_takes_are_no_progress() {
 }
 
 /// Returns when a session gives up a silent server. A write of 1 MB begins at `start_ms`, of which the
-/// server's kernel has taken `taken(ms)` bytes that much later.
-fn given_up_at_ms(start_ms: u64, taken: impl Fn(u64) -> u64) -> u64 {
+/// server's kernel has taken `taken(ms)` bytes that much later. A server that `lives` until then
+/// answers the ping before the write.
+fn given_up_at_ms(start_ms: u64, lives: bool, taken: impl Fn(u64) -> u64) -> u64 {
     let mut harness = Harness::connected();
     let mut start = Some(Duration::from_millis(start_ms));
     loop {
@@ -64,6 +65,9 @@ fn given_up_at_ms(start_ms: u64, taken: impl Fn(u64) -> u64) -> u64 {
         if start.take_if(|start| *start == harness.now).is_some() {
             let data = Some(vec![0; 1_000_000].into());
             harness.submit(&Request::SetData { path: "/a", data, version: -1 });
+            if lives {
+                harness.reply(xid::PING, 0, 0, Response::Empty).unwrap();
+            }
             continue;
         }
         harness.sent_bytes();
@@ -79,20 +83,27 @@ fn given_up_at_ms(start_ms: u64, taken: impl Fn(u64) -> u64) -> u64 {
 fn the_buffer_of_a_frozen_server_does_not_delay_the_move() {
     for start_ms in (0..4_000).step_by(111) {
         for buffer in [1, 128_000, 999_999, 6_000_000] {
-            let at_ms = given_up_at_ms(start_ms, |ms| buffer.min(ms * 12_500));
-            assert_eq!(at_ms, 4_000, "a write at {start_ms} ms, a buffer of {buffer} bytes");
+            for bytes_per_ms in [12, 125, 12_500] {
+                let at_ms = given_up_at_ms(start_ms, false, |ms| buffer.min(ms * bytes_per_ms));
+                assert_eq!(at_ms, 4_000, "at {start_ms} ms, {buffer} bytes, {bytes_per_ms} a ms");
+            }
         }
-        let at_ms = given_up_at_ms(start_ms, |ms| 128_000.min(ms * 125));
-        assert!(at_ms <= 4_250, "behind 1 Mbit/s, a write at {start_ms} ms: {at_ms} ms");
+    }
+}
+
+#[test]
+fn a_server_that_freezes_during_an_upload_is_left_within_two_thirds_of_the_timeout() {
+    for frozen_ms in (0..8_000).step_by(111) {
+        let at_ms = given_up_at_ms(0, true, |ms| (ms * 125).min(frozen_ms * 125 + 128_000));
+        assert!(at_ms <= frozen_ms + 4_000, "frozen at {frozen_ms} ms: {at_ms} ms");
     }
 }
 
 #[test]
 fn an_upload_outlasts_retransmissions_whenever_it_begins() {
-    // A healthy server answers the ping at 2 s, and the count begins again.
-    for start_ms in (0..2_000).step_by(111) {
-        let at_ms = given_up_at_ms(start_ms, |ms| ms / 800 * 800 * 125);
-        assert!(at_ms >= start_ms + 9_000, "a write at {start_ms} ms: {at_ms} ms");
+    for start_ms in (0..4_000).step_by(111) {
+        let at_ms = given_up_at_ms(start_ms, true, |ms| ms / 1_600 * 1_600 * 125);
+        assert!(at_ms >= start_ms + 10_000, "a write at {start_ms} ms: {at_ms} ms");
     }
 }
 
