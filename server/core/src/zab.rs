@@ -263,9 +263,16 @@ impl Zab {
 
     /// Returns the zxid after which learners that are catching up still need the log.
     pub fn log_needed_after(&self) -> Option<Zxid> {
-        let Role::Leading(leader) = &self.role else { return None };
+        self.catching_up_from().first().copied()
+    }
+
+    /// Like [`log_needed_after`](Self::log_needed_after), for each such learner, in ascending order.
+    pub fn catching_up_from(&self) -> Vec<Zxid> {
+        let Role::Leading(leader) = &self.role else { return Vec::new() };
         let catching_up = leader.learners.values().filter(|one| !one.phase.is_forwarding());
-        catching_up.filter_map(|one| one.sent_to).min()
+        let mut zxids: Vec<Zxid> = catching_up.filter_map(|one| one.sent_to).collect();
+        zxids.sort_unstable();
+        zxids
     }
 
     /// Returns the current configurations of the ensemble.

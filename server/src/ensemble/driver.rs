@@ -219,7 +219,7 @@ impl Driver {
         if let Some(backend) = self.disk.backend() {
             let runs_ahead = self.zab.delivered() > self.zab.durable();
             backend.log().set_backlog(runs_ahead || !self.zab.is_serving());
-            backend.reader().keep_after(self.zab.log_needed_after());
+            backend.reader().keep_after(self.zab.catching_up_from());
         }
         self.check_read_only_mode();
         self.publish_status();

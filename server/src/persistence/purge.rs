@@ -87,8 +87,10 @@ fn remove_older(
         // it.
         disk.sync_dir()?;
     }
-    let through = kept_for_learner(disk, log, oldest_kept).unwrap_or(oldest_kept.zxid);
-    let segments = remove_segments(log, through)?;
+    let mut learners = log.index().with(|view| view.needed_after.clone());
+    learners.retain(|after| (log.base()..oldest_kept.zxid).contains(after));
+    let kept = learners.into_iter().find(|after| can_keep(disk, log, oldest_kept, *after));
+    let segments = remove_segments(log, kept.unwrap_or(oldest_kept.zxid))?;
     Ok(Purged { snapshots: names.len(), segments })
 }
 
@@ -107,21 +109,18 @@ fn lengths_after(log: &LogReader, zxid: Zxid) -> Vec<u64> {
     later.filter_map(|(_, segment)| log.disk().length(&segment.name).ok()).collect()
 }
 
-/// Returns the zxid after which a learner needs surplus log, unless it is too far behind to catch up,
-/// or the disk has no room for that.
-fn kept_for_learner(data: &dyn Disk, log: &LogReader, oldest_kept: &SnapshotInfo) -> Option<Zxid> {
-    let needed_after = log.index().with(|view| view.needed_after);
-    let after = needed_after.filter(|after| log.base() <= *after && *after < oldest_kept.zxid)?;
+/// Returns whether the log `after` a learner's last transaction can stay, and logs why not.
+fn can_keep(data: &dyn Disk, log: &LogReader, oldest_kept: &SnapshotInfo, after: Zxid) -> bool {
     let bytes: u64 = lengths_after(log, after).iter().sum();
     let reason = if bytes > 2 * oldest_kept.length + LEARNER_BYTES_EXTRA {
         "the learner is too far behind"
     } else if !has_room(data, log, after).unwrap_or(false) {
         "the disk is short of space"
     } else {
-        return Some(after);
+        return true;
     };
     warn!(bytes, %reason, "not keeping the log for a learner, which may need another snapshot");
-    None
+    false
 }
 
 /// Returns whether the log's disk has room for the next two snapshots with the log between them, and

@@ -22,8 +22,8 @@ pub(crate) struct LogView {
     pub last: Zxid,
     /// The end of the last segment's records in bytes.
     pub end: u64,
-    /// A learner that is catching up still needs the transactions after this one.
-    pub needed_after: Option<Zxid>,
+    /// Each learner that is catching up still needs the transactions after one of these. Ascending.
+    pub needed_after: Vec<Zxid>,
 }
 
 /// The shared list of segments.

@@ -80,9 +80,9 @@ impl LogReader {
         self.index.with(|view| view.segments.is_empty())
     }
 
-    /// Asks purges to keep the log after `zxid` for a learner, or no longer.
-    pub(crate) fn keep_after(&self, zxid: Option<Zxid>) {
-        self.index.with(|view| view.needed_after = zxid);
+    /// Asks purges to keep the log after each of these ascending `zxids` for a learner.
+    pub(crate) fn keep_after(&self, zxids: Vec<Zxid>) {
+        self.index.with(|view| view.needed_after = zxids);
     }
 
     pub(crate) fn index(&self) -> &LogIndex {

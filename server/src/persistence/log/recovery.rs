@@ -60,7 +60,7 @@ impl FoundLog {
         };
         let index = LogIndex::default();
         let (last, end) = (tail.last, tail.end);
-        index.with(|view| *view = LogView { segments, last, end, needed_after: None });
+        index.with(|view| *view = LogView { segments, last, end, needed_after: Vec::new() });
         let mut file = disk.open(&newest.name)?;
         let mut allocated = tail.length;
         if tail.garbage > 0 {

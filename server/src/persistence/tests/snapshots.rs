@@ -172,10 +172,10 @@ fn zookeeper_3231_item_18_a_purge_ignores_damaged_snapshots() {
 fn a_purge_keeps_the_log_that_a_learner_still_needs() {
     let disk = MemoryDisk::new(1);
     let parts = sample(&disk);
-    parts.reader.keep_after(Some(zxid(25)));
+    parts.reader.keep_after(vec![zxid(25)]);
     purge(&parts.snapshots, &parts.reader, 1).unwrap();
     assert_eq!(parts.reader.base(), zxid(20));
-    parts.reader.keep_after(None);
+    parts.reader.keep_after(Vec::new());
     purge(&parts.snapshots, &parts.reader, 1).unwrap();
     assert_eq!(parts.reader.base(), zxid(50));
 }
@@ -185,7 +185,7 @@ fn the_log_for_a_learner_gives_way_when_the_disk_fills_after_the_purge() {
     let disk = MemoryDisk::new(1);
     let StorageParts { snapshots, reader, .. } = &sample(&disk);
     let is_urgent = |keep, is_full| is_purge_urgent(snapshots, reader, keep, is_full).unwrap();
-    reader.keep_after(Some(zxid(5)));
+    reader.keep_after(vec![zxid(5)]);
     purge(snapshots, reader, 2).unwrap();
     assert_eq!(reader.base(), Zxid::ZERO);
     assert!(!is_urgent(2, false) && is_urgent(2, true));
@@ -196,6 +196,24 @@ fn the_log_for_a_learner_gives_way_when_the_disk_fills_after_the_purge() {
     purge(snapshots, reader, 2).unwrap();
     assert_eq!((reader.base(), snapshots.list().unwrap().len()), (zxid(40), 2));
     assert!(!is_urgent(2, true), "the rest must stay");
+}
+
+#[test]
+fn a_learner_that_is_given_up_takes_no_other_with_it() {
+    let base_with = |free| {
+        let disk = MemoryDisk::new(1);
+        let StorageParts { snapshots, reader, .. } = &sample(&disk);
+        reader.keep_after(vec![zxid(5), zxid(45)]);
+        disk.set_capacity(Some(disk.used() + free));
+        // At the second purge, the first learner may still be receiving its snapshot.
+        for _ in 0..2 {
+            purge(snapshots, reader, 1).unwrap();
+        }
+        reader.base()
+    };
+    let mut bases: Vec<Zxid> = (0..40_000).step_by(400).chain([1 << 30]).map(base_with).collect();
+    bases.dedup();
+    assert_eq!(bases, [zxid(50), zxid(40), Zxid::ZERO]);
 }
 
 #[test]
