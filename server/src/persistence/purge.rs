@@ -55,20 +55,26 @@ fn oldest_to_keep(
     snapshots: &SnapshotFiles,
     keep: usize,
 ) -> Result<Option<SnapshotInfo>, SnapshotError> {
-    let mut whole = 0;
+    let (mut others, mut whole, mut oldest) = (snapshot_names(snapshots.disk())?, 0, None);
     for info in snapshots.list()? {
         match snapshots.verify(&info) {
-            Ok(()) => whole += 1,
+            Ok(()) => {
+                whole += 1;
+                others.retain(|(_, name)| *name != info.name);
+            }
             Err(error @ SnapshotError::Damaged { .. }) => {
                 warn!(%error, "ignoring a damaged snapshot when purging");
             }
             Err(error) => return Err(error),
         }
         if whole == keep {
-            return Ok(Some(info));
+            others.retain(|(zxid, _)| *zxid > info.zxid);
+            oldest = Some(info);
+            break;
         }
     }
-    Ok(None)
+    *snapshots.damaged.lock() = others.into_iter().map(|(_, name)| name).collect();
+    Ok(oldest)
 }
 
 fn remove_older(
@@ -149,10 +155,16 @@ pub(crate) fn is_purge_urgent(
     keep: usize,
     is_full: bool,
 ) -> Result<bool, DiskError> {
-    let names = snapshot_names(snapshots.disk())?;
+    let data = snapshots.disk();
+    let mut names = snapshot_names(data)?;
+    names.retain(|(_, name)| !snapshots.damaged.lock().contains(name));
     let Some(older) = names.len().checked_sub(keep.max(1)) else { return Ok(false) };
+    // The snapshots may have a disk of their own.
+    if older > 0 && data.free_space()? < 2 * data.length(&names[names.len() - 1].1)? {
+        return Ok(true);
+    }
     let has_surplus = log.index().with(|view| view.has_segment_through(names[older].0));
-    Ok((older > 0 || has_surplus) && (is_full || !has_room(snapshots.disk(), log, Zxid::ZERO)?))
+    Ok((older > 0 || has_surplus) && (is_full || !has_room(data, log, Zxid::ZERO)?))
 }
 
 fn remove_segments(log: &LogReader, through: Zxid) -> Result<usize, DiskError> {

@@ -27,6 +27,8 @@ pub struct SnapshotFiles {
     /// Written only under the lock of `shared`. It is atomic so that the core thread can read it
     /// while a sync holds that lock.
     generation: Arc<AtomicU64>,
+    /// The names that the last purge has found damaged.
+    pub(in crate::persistence) damaged: Arc<Mutex<Vec<String>>>,
 }
 
 struct History {
@@ -39,7 +41,13 @@ struct History {
 impl SnapshotFiles {
     pub fn new(disk: Arc<dyn Disk>, ensemble_id: EnsembleId) -> SnapshotFiles {
         let shared = Arc::new(Mutex::new(History { era: 0, log: None }));
-        SnapshotFiles { disk, ensemble_id, shared, generation: Arc::default() }
+        SnapshotFiles {
+            disk,
+            ensemble_id,
+            shared,
+            generation: Arc::default(),
+            damaged: Arc::default(),
+        }
     }
 
     /// Sets the log that the snapshots belong to.

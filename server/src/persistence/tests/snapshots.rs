@@ -5,9 +5,9 @@ use znodefs::Zxid;
 use super::*;
 use crate::persistence::disk::DiskOperation;
 use crate::persistence::disk::memory::Fault;
-use crate::persistence::is_purge_urgent;
+use crate::persistence::file_header::HEADER_LENGTH;
 use crate::persistence::log::thread;
-use crate::persistence::purge::Purged;
+use crate::persistence::purge::{Purged, is_purge_urgent};
 use crate::persistence::storage::Storage;
 use crate::persistence::{SnapshotError, SnapshotInfo, StorageError, StorageParts, purge};
 
@@ -214,6 +214,27 @@ fn a_learner_that_is_given_up_takes_no_other_with_it() {
     let mut bases: Vec<Zxid> = (0..40_000).step_by(400).chain([1 << 30]).map(base_with).collect();
     bases.dedup();
     assert_eq!(bases, [zxid(50), zxid(40), Zxid::ZERO]);
+}
+
+#[test]
+fn a_damaged_snapshot_does_not_keep_a_purge_urgent() {
+    for (offset, keep) in [(1, 2), (HEADER_LENGTH as u64 + 10, 2), (1, 5)] {
+        let disk = MemoryDisk::new(1);
+        let StorageParts { snapshots, reader, .. } = &sample(&disk);
+        disk.flip(&name(40), offset, 1);
+        assert!(is_purge_urgent(snapshots, reader, keep, true).unwrap());
+        purge(snapshots, reader, keep).unwrap();
+        assert!(!is_purge_urgent(snapshots, reader, keep, true).unwrap(), "{offset} {keep}");
+    }
+}
+
+#[test]
+fn a_purge_is_urgent_if_only_the_disk_of_the_snapshots_is_short() {
+    let (data, log) = (MemoryDisk::new(1), MemoryDisk::new(1));
+    let (snapshots, reader) = (sample(&data).snapshots, sample(&log).reader);
+    assert!(!is_purge_urgent(&snapshots, &reader, 3, false).unwrap());
+    data.set_capacity(Some(data.used()));
+    assert!(is_purge_urgent(&snapshots, &reader, 3, false).unwrap());
 }
 
 #[test]
