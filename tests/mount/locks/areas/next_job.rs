@@ -1,6 +1,6 @@
 //! A worker that has lost its lock in an area, and goes on to the next job.
 
-use znodefs_tests::{Directory, Mount, Server, Znoded, binary, wait_until};
+use znodefs_tests::{Directory, Feature, Mount, Server, Znoded, binary, wait_until};
 
 use super::{SOON, hold, hosts};
 
@@ -80,7 +80,7 @@ fn problems_names_a_fenced_process_while_it_is_fenced() {
 /// Without `CAP_SYS_PTRACE`, even root cannot see the system calls of a process with more rights.
 #[test]
 fn a_mount_that_cannot_see_system_calls_warns_once() {
-    if !nix::unistd::geteuid().is_root() {
+    if !Feature::Root.is_available() {
         return;
     }
     let (server, local) = (Znoded::start(), Directory::new());
