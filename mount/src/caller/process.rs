@@ -17,6 +17,7 @@ use tokio::io::unix::AsyncFd;
 use super::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
 use super::system_call::{
     has_path_argument, is_removing, only_creates, only_reads, removal_call, wants_process_lock,
+    writes_at_path,
 };
 use super::{Caller, exists, inode_of, is_thread_of, number_of, numbers_in};
 use super::{mounts, stat_of, status_of, warn_invisible};
@@ -134,6 +135,10 @@ impl Processes for Proc {
 
     fn only_creates(&self, thread: u32) -> Option<bool> {
         only_creates(thread)
+    }
+
+    fn writes_at_path(&self, thread: u32) -> bool {
+        writes_at_path(thread)
     }
 
     fn only_reads(&self, thread: u32) -> bool {

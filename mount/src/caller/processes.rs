@@ -96,6 +96,12 @@ pub trait Processes: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether a thread is known to be in a system call that creates a path, opens it for
+    /// writing, or sets its attributes.
+    fn writes_at_path(&self, thread: u32) -> bool {
+        self.only_creates(thread) == Some(true)
+    }
+
     /// Returns whether a thread's command line shows that it removes a name.
     fn is_removing(&self, thread: u32, name: &str) -> bool;
 

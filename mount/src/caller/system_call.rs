@@ -145,6 +145,11 @@ pub(super) fn only_reads(thread: u32) -> bool {
     matches!(path_call(thread), Some(PathCall::Examines | PathCall::Opens { only_reads: true }))
 }
 
+pub(super) fn writes_at_path(thread: u32) -> bool {
+    use PathCall::{Creates, Opens, SetsAttributes};
+    matches!(path_call(thread), Some(Creates | SetsAttributes | Opens { only_reads: false }))
+}
+
 impl Caller {
     /// Returns whether the caller is seen to open a file with `O_NOCTTY`, which FUSE does not pass on.
     pub(crate) fn opens_with_noctty(self) -> bool {

@@ -17,6 +17,7 @@ use crate::ops::files::Opened;
 use crate::ops::lifetimes::Mutation;
 use crate::ops::lookup::LookupReply;
 use crate::ops::rename::RenameKind;
+use crate::tree::Shape;
 
 /// Adds an entry to a READDIR reply, and returns whether the reply is full.
 type AddEntry = Box<dyn Fn(&DirectoryEntry) -> bool + Send + Sync>;
@@ -70,7 +71,9 @@ impl Call {
             Call::Create { name, flags, .. } if flags & libc::O_EXCL == 0 => {
                 Some(Mutation::OpensOrCreates(inode, name))
             }
-            _ => self.created_name().map(|name| Mutation::Creates(inode, name)),
+            Call::Mkdir(name, _) => Some(Mutation::Creates(inode, name, Shape::Directory)),
+            Call::Symlink(name, _) => Some(Mutation::Creates(inode, name, Shape::Link)),
+            _ => self.created_name().map(|name| Mutation::Creates(inode, name, Shape::File)),
         }
     }
 

@@ -16,6 +16,7 @@ use znodefs::{SessionId, Stat, Zxid};
 use super::holder::{Finding, Holder};
 use super::table::{LockKey, Range};
 use crate::caller::processes::ProcessId;
+use crate::tree::Shape;
 use crate::tree::lock_directory::may_be_lock_directory;
 use crate::tree::own_znode::OwnZnode;
 
@@ -81,9 +82,18 @@ pub(crate) struct LockZnode {
     /// The process of `@pid=N`.
     pub process: Option<ProcessId>,
     pub is_directory: bool,
+    /// `None` after a take-over or a restart, since no format has this field.
+    pub is_link: Option<bool>,
     /// Whether the znode provides mutual exclusion. False for a file like `web1@eph`,
     /// `member@pid=N` or `quiet@ttl=1h` that was created without `O_EXCL`.
     pub excludes: bool,
+}
+
+impl LockZnode {
+    pub(crate) fn has_type(&self, shape: Shape) -> bool {
+        self.is_directory == shape.is_directory()
+            && self.is_link.is_none_or(|is_link| is_link == (shape == Shape::Link))
+    }
 }
 
 impl Lock {
@@ -150,7 +160,7 @@ pub(crate) struct Registry {
     /// For each lock of a lock area without a PID, the process that took it. The lock is fenced
     /// until that process exits.
     takers: BTreeMap<LockId, ProcessId>,
-    /// The lost and fenced locks whose holders have looked up their names since the loss.
+    /// The lost and fenced locks whose holders have looked up their names, and found them gone.
     pub looked_up: BTreeSet<LockId>,
     /// Dropping a lock's sender cancels the task that waits for the lock's process to exit.
     tasks: BTreeMap<LockId, oneshot::Sender<()>>,
@@ -473,6 +483,7 @@ mod tests {
             czxid: None,
             process: None,
             is_directory: true,
+            is_link: None,
             excludes: true,
         });
         let lock = Lock {

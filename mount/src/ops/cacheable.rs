@@ -91,7 +91,7 @@ pub(crate) fn entry_validity(
     (parent, name): (u64, &OsStr),
     number: u64,
 ) -> Validity {
-    // The mount must see it when the old holder of a lock looks at the next holder's.
+    // The mount must see it when the old holder of a lock finds the next holder's gone.
     let has_locks = fs.locks.registry().fenced().next().is_some();
     if has_locks && path_of(fs, (parent, name)).is_some_and(|path| has_fence(fs, &path)) {
         return Validity::default();

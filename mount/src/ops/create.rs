@@ -385,6 +385,7 @@ async fn create_znode(
         path,
         stat,
         is_directory,
+        is_link: new.mode & libc::S_IFMT == libc::S_IFLNK,
         is_exclusive: new.exclusive,
         is_area_lock: new.is_area_lock,
         is_current: as_of.is_some(),

@@ -24,7 +24,7 @@ use crate::tree::{Shape, Znode};
 /// What a change does to a name in a directory.
 #[derive(Clone, Copy)]
 pub(crate) enum Mutation<'a> {
-    Creates(u64, &'a OsStr),
+    Creates(u64, &'a OsStr, Shape),
     /// `O_CREAT` without `O_EXCL`.
     OpensOrCreates(u64, &'a OsStr),
     Removes(u64, &'a OsStr),
@@ -40,13 +40,17 @@ pub(crate) async fn guard<T>(
     change: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     let left = match mutation {
-        Mutation::Creates(parent, name) => area::left_behind(fs, caller, (parent, name)).await,
+        Mutation::Creates(parent, name, shape) => {
+            area::left_behind(fs, caller, (parent, name), shape).await
+        }
         _ => Vec::new(),
     };
     let retaken = match mutation {
         _ if !left.is_empty() => left.first().map(|(_, requested)| requested.clone()),
-        Mutation::Creates(parent, name) if area::is_area(fs, parent) => path_of(fs, (parent, name)),
-        Mutation::Creates(parent, name) | Mutation::OpensOrCreates(parent, name)
+        Mutation::Creates(parent, name, _) if area::is_area(fs, parent) => {
+            path_of(fs, (parent, name))
+        }
+        Mutation::Creates(parent, name, _) | Mutation::OpensOrCreates(parent, name)
             if name.to_str().is_some_and(naming::has_suffix) =>
         {
             path_of(fs, (parent, name))

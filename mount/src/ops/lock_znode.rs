@@ -26,6 +26,7 @@ pub(super) struct NewZnode {
     pub path: String,
     pub stat: Stat,
     pub is_directory: bool,
+    pub is_link: bool,
     pub is_exclusive: bool,
     /// Whether `suffix` comes from a lock area.
     pub is_area_lock: bool,
@@ -98,6 +99,7 @@ pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle
         czxid: Some(new.stat.czxid),
         process,
         is_directory: new.is_directory,
+        is_link: Some(new.is_link),
         excludes,
     });
     let handles = handle.into_iter().collect();

@@ -68,4 +68,7 @@ impl Convert for Arc<Fence> {
 convert!(struct Lock = v1::Lock { path, holder, since, handles, kind, fence, is_leaving });
 convert!(struct LockId = v1::LockId { 0 });
 convert!(enum LockKind = v1::LockKind { File(key, range), Znode(znode) });
-convert!(struct LockZnode = v1::LockZnode { requested, czxid, process, is_directory, excludes });
+convert! {
+    struct LockZnode = v1::LockZnode { requested, czxid, process, is_directory, excludes }
+    unsaved { is_link }
+}

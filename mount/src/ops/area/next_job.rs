@@ -1,21 +1,36 @@
 //! Frees a worker that has lost a lock in an area, and goes on to another. Libraries look before
 //! they remove, find the lock gone, and send no removal that could end the fence. So a holder that
-//! has looked up its lost lock, and then takes a new one in that area, has given the old one back.
+//! has found its lost lock gone, and then takes a new one of that type in that area, has given the
+//! old one back.
+//!
+//! A lookup that finds the next holder's lock never counts: after `[ -d L ] || exit`, the old holder
+//! believes that it still has `L`. A cleanup goes on to a removal then, which ends the fence.
 
 use std::ffi::OsStr;
 
-use znodefs::path;
+use fuser::Errno;
+use znodefs::{ErrorCode, path};
 
 use super::{is_area, takes_lock};
 use crate::caller::Caller;
+use crate::caller::processes::inspect;
+use crate::failure::Failure;
 use crate::locks::registry::{Lock, LockId};
 use crate::naming::{self, FileName};
 use crate::ops::Filesystem;
 use crate::ops::lifetimes::{fences_at, has_fence, path_of};
+use crate::tree::Shape;
 
-/// Records a `LOOKUP` if it is that of a lost lock by its holder.
-pub(crate) async fn note_lookup(fs: &Filesystem, caller: Caller, name: (u64, &OsStr)) {
-    if fs.locks.registry().fenced().next().is_none() || !is_area(fs, name.0) {
+/// Records a failed `LOOKUP` if it tells a holder that its lost lock is gone.
+pub(crate) async fn note_failed_lookup(
+    fs: &Filesystem,
+    caller: Caller,
+    name: (u64, &OsStr),
+    failure: &Failure,
+) {
+    // If the next holder's lock is private, `[ -d L ]` is false too, and no removal gets further.
+    let is_gone = failure.errno() == Errno::ENOENT || failure.code() == Some(ErrorCode::NoAuth);
+    if !is_gone || fs.locks.registry().fenced().next().is_none() || !is_area(fs, name.0) {
         return;
     }
     let is_lock = |path: &String| fs.locks.registry().at(path).next().is_some();
@@ -24,18 +39,22 @@ pub(crate) async fn note_lookup(fs: &Filesystem, caller: Caller, name: (u64, &Os
     if fs.tree.is_connected() {
         let _ = Box::pin(fs.locks.verify()).await;
     }
-    if has_fence(fs, &path) {
+    // `touch L` and `mkdir L` begin with a lookup too, whose result the program does not see.
+    if has_fence(fs, &path)
+        && !inspect(&fs.locks.processes, move |it| it.writes_at_path(caller.thread)).await
+    {
         let lost = Box::pin(fences_at(fs, caller, &path)).await;
         fs.locks.registry().looked_up.extend(lost);
     }
 }
 
-/// Returns the lost locks that a caller gives back if it creates this name exclusively, each with
-/// the path under which it was taken.
+/// Returns the lost locks that a caller gives back if it creates this name exclusively and with this
+/// type, each with the path under which it was taken.
 pub(crate) async fn left_behind(
     fs: &Filesystem,
     caller: Caller,
     (parent, name): (u64, &OsStr),
+    shape: Shape,
 ) -> Vec<(LockId, String)> {
     if fs.locks.registry().looked_up.is_empty() || !is_area(fs, parent) {
         return Vec::new();
@@ -45,7 +64,9 @@ pub(crate) async fn left_behind(
     let left: Vec<_> = {
         let registry = fs.locks.registry();
         let is_left = |lock: &&Lock| {
-            registry.looked_up.contains(&lock.id()) && path::parent(&lock.path) == Some(&area.path)
+            registry.looked_up.contains(&lock.id())
+                && path::parent(&lock.path) == Some(&area.path)
+                && lock.znode().is_some_and(|znode| znode.has_type(shape))
         };
         let left = lost.iter().filter_map(|fence| registry.get(fence.id)).filter(is_left);
         left.filter_map(|lock| Some((lock.id(), lock.znode()?.requested.clone()))).collect()

@@ -68,6 +68,7 @@ pub(super) async fn try_move(
         path,
         stat,
         is_directory: false,
+        is_link: false,
         is_exclusive: false,
         is_area_lock: false,
         is_current,

@@ -15,7 +15,11 @@ for step in sys.argv[1:] + ["open(\"out\", \"w\").close()"]:
     try: exec(step); print("ok", end=" ")
     except OSError as error: print(errno.errorcode[error.errno], end=" ")
 "#;
-    let take = if is_taken { format!("mkdir {}/run/job1;", there.display()) } else { "".into() };
+    let take = if is_taken {
+        format!("(cd {}; sync -d .; mkdir run/job1; touch run/job1/f);", there.display())
+    } else {
+        "".into()
+    };
     let lose = format!("znode rm -r /run/job1; {take} sync -d .");
     let steps: String = steps.iter().map(|step| format!(" '{step}'")).collect();
     let results = here.sh(&format!("LOSE='{lose}' python3 -c '{program}'{steps}")).ok();
@@ -25,22 +29,64 @@ for step in sys.argv[1:] + ["open(\"out\", \"w\").close()"]:
 }
 
 #[test]
-fn a_worker_is_free_once_it_has_looked_at_its_lost_lock_and_takes_another() {
+fn a_worker_that_cleans_up_gets_its_next_job() {
     let server = Znoded::start();
     let hosts = hosts(&server);
-    let next = r#"os.mkdir("run/job2")"#;
-    let looks = [
+    for cleanup in [
         r#"shutil.rmtree("run/job1", ignore_errors=True)"#,
-        r#"os.path.isdir("run/job1") and None"#,
-    ];
-    for (look, is_taken) in [(looks[0], false), (looks[1], false), (looks[1], true)] {
-        assert_eq!(work(&hosts, &[look, next], is_taken), "ok ok ok", "{look} {is_taken}");
+        r#"os.system("[ -d run/job1 ] && rmdir run/job1")"#,
+    ] {
+        for is_taken in [false, true] {
+            let results = work(&hosts, &[cleanup, r#"os.mkdir("run/job2")"#], is_taken);
+            assert_eq!(results, "ok ok ok", "{cleanup} {is_taken}");
+        }
     }
-    let as_file = r#"open("run/job2", "x").close()"#;
-    assert_eq!(work(&hosts, &[looks[0], as_file], false), "ok ok ok");
-    let script = "mkdir run/job1; znode rm -r /run/job1; sync -d .
-        [ -d run/job1 ] && rmdir run/job1; mkdir run/job2 && touch out";
-    hosts[0].sh(script).ok();
+}
+
+#[test]
+fn a_worker_gets_its_next_job_if_the_next_holders_lock_is_private() {
+    let server = Znoded::start();
+    let [here, _] = hosts(&server);
+    let script = "mkdir run/job; znode rm -r /run/job
+        znode create --acl ip:192.0.2.1:cdrwa /run/job || exit; sync -d .
+        [ -d run/job ] && exit 1; mkdir run/next && touch out; exit $?";
+    here.sh(script).ok();
+}
+
+/// Commands that take a lock of each type, at the path that follows.
+const TAKE: [&str; 3] = ["mkdir", "echo $$ >", "ln -s $$"];
+
+/// Returns whether a script can write after it has taken a lock `$L`, lost it, and run `steps`.
+fn writes_after([here, there]: &[Mount; 2], take: &str, steps: &str) -> bool {
+    let script = format!(
+        "L=run/job$$; THERE={}; set -C; echo a >| run/data; {take} $L || exit
+        znode rm -r /$L; sync -d . $THERE; {steps}; echo old >| result; echo $?",
+        there.display()
+    );
+    here.sh(&script).ok().ends_with("0\n")
+}
+
+#[test]
+fn a_holder_that_was_not_told_of_its_loss_cannot_write() {
+    let server = Znoded::start();
+    let hosts = hosts(&server);
+    for take in TAKE {
+        let check = format!("{take} $THERE/$L; sync -d .; stat $L || exit; ls -l run");
+        for look in [&check, "touch $L; date >> $L; date > $L/progress"] {
+            let steps = format!("{look}; {take} $L.inner; sed -i s/a/b/ run/data");
+            assert!(!writes_after(&hosts, take, &steps), "{steps}");
+        }
+    }
+}
+
+#[test]
+fn only_a_lock_of_the_same_type_is_the_next_job() {
+    let server = Znoded::start();
+    let hosts = hosts(&server);
+    for (lost, next) in TAKE.into_iter().flat_map(|lost| TAKE.map(|next| (lost, next))) {
+        let is_free = writes_after(&hosts, lost, &format!("[ -e $L ]; {next} $L.next"));
+        assert_eq!(is_free, lost == next, "{lost}, then {next}");
+    }
 }
 
 #[test]
