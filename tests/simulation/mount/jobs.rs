@@ -1,6 +1,8 @@
 //! Shell jobs that append to one ledger under a fenced lock, through a redirection that their shell
 //! has opened, while locks are broken and sessions expire. Bystanders write at the same time.
 
+mod harmless;
+
 use std::sync::Arc;
 
 use fuser::Errno;
@@ -15,6 +17,7 @@ use super::kernel::processes::{INIT, INVISIBLE};
 use super::programs::Mount;
 use super::scripts::areas;
 use super::{Program, World};
+use harmless::Cleanup;
 
 pub const DIRECTORY: &str = "/jobs";
 
@@ -89,7 +92,7 @@ impl Jobs {
             Kind::PidFile,
         ];
         let kind = world.random.pick(&kinds);
-        if kind == Kind::PidFile {
+        if kind == Kind::PidFile || matches!(kind, Kind::Directory(_)) && world.random.percent(70) {
             areas::create(&world, DIRECTORY);
         }
         let (promised, of_bystanders, dropped) = Default::default();
@@ -229,14 +232,17 @@ impl Jobs {
         if written.is_err() && is_kept() {
             self.world.violate(BYSTANDER, format!("a holder's write failed: {written:?}"));
         }
+        let mut cleanup = Cleanup::None;
+        self.take_harmless_steps(mount, taken.holder, &mut cleanup).await;
         if random.one_in(2) {
             mount.session.cut();
             self.pause(2000).await;
         }
         let is_broken = is_kept() && random.one_in(3) && self.break_lock();
         self.pause(random.pick(&[1000, 1000, 300_000, 1_500_000])).await;
+        self.take_harmless_steps(mount, taken.holder, &mut cleanup).await;
         if is_broken || !is_kept() {
-            self.check_fence(mount, taken.holder, line.text).await;
+            self.check_fence(mount, taken.holder, line.text, cleanup).await;
         } else {
             self.promised.lock().push(Line { expiries: taken.expiries, ..line });
         }
@@ -292,7 +298,7 @@ impl Jobs {
     }
 
     /// Checks a holder whose lock is lost, once its mount has caught up.
-    async fn check_fence(&self, mount: &Mount, holder: Caller, line: String) {
+    async fn check_fence(&self, mount: &Mount, holder: Caller, line: String, mut cleanup: Cleanup) {
         // The deletion of a contender takes an event and a read to be noticed.
         for _ in 0..3 {
             while mount.machine.sync().await.is_err() {}
@@ -301,8 +307,11 @@ impl Jobs {
         if !self.is_in_ledger(&line) {
             self.dropped.lock().push(line);
         }
+        self.take_harmless_steps(mount, holder, &mut cleanup).await;
         let command = mount.machine.processes.fork(holder);
-        if mount.machine.write(command, GUARDED, "late").await.is_ok() {
+        if cleanup != Cleanup::NextJob
+            && mount.machine.write(command, GUARDED, "late").await.is_ok()
+        {
             self.world.violate(FENCED, format!("job {} on mount {}", holder.thread, mount.number));
         }
         mount.machine.processes.exit(command);
