@@ -49,7 +49,7 @@ pub(crate) struct Metadata {
     pub times: Option<Times>,
     /// Extended attributes by their full names.
     pub xattrs: BTreeMap<String, Vec<u8>>,
-    /// How a mount has created the znode, if as a file of zero bytes.
+    /// How a mount has created the znode, if as a file of zero bytes or by a rename to a suffix.
     pub created: Option<Created>,
     /// Whether a mount has created the znode, or the one that it was renamed or copied from, as a
     /// lock directory.
@@ -73,6 +73,9 @@ pub(crate) enum Created {
     Open,
     /// The file is complete, and meant to be empty.
     Empty,
+    /// A rename to a name with a suffix has created the file with its data. Mounts before 0.8 read
+    /// this as `Empty`.
+    Whole,
 }
 
 /// Times set by a program, in nanoseconds since 1970. The modification time is valid until the
@@ -115,6 +118,7 @@ impl Metadata {
                     has_times = value.parse().map(|time| times.modified = time).is_ok();
                 }
                 "created" if value == "open" => metadata.created = Some(Created::Open),
+                "created" if value == "whole" => metadata.created = Some(Created::Whole),
                 "created" => metadata.created = Some(Created::Empty),
                 "interim" => metadata.interim = Interim::parse(value),
                 "holder" => metadata.holder = znodefs::metadata::holder(acl),
@@ -173,6 +177,7 @@ impl Metadata {
         fields.extend(self.created.map(|created| match created {
             Created::Open => "created=open".into(),
             Created::Empty => "created=empty".into(),
+            Created::Whole => "created=whole".into(),
         }));
         fields.extend(self.has_lock_mark.then(|| MARK.into()));
         fields.extend(self.interim.map(|interim| format!("interim={interim}")));
@@ -295,7 +300,12 @@ mod tests {
             some(any::<u32>()),
             proptest::option::of(times),
             xattrs,
-            proptest::sample::select(&[None, Some(Created::Open), Some(Created::Empty)]),
+            proptest::sample::select(&[
+                None,
+                Some(Created::Open),
+                Some(Created::Empty),
+                Some(Created::Whole),
+            ]),
             any::<bool>(),
         )
             .prop_map(|(mode, uid, gid, times, xattrs, created, has_lock_mark)| Metadata {

@@ -52,7 +52,7 @@ impl MovedZnode {
         // file look as if it were still being written.
         let created = match metadata.created {
             _ if self.stat.data_length > 0 || self.is_directory() => None,
-            created if self.stat.version == 0 => created,
+            created @ (None | Some(Created::Open)) if self.stat.version == 0 => created,
             _ => Some(Created::Empty),
         };
         // The znode that a rename creates has no TTL, so it loses the mark of a TTL lock.

@@ -76,6 +76,11 @@ impl Znode {
             && Metadata::of(&self.acl).created == Some(Created::Open)
     }
 
+    /// Returns whether a rename to a name with a suffix has created the znode in this transaction.
+    pub(crate) fn is_created_whole(&self, zxid: Zxid) -> bool {
+        self.stat.czxid == zxid && Metadata::of(&self.acl).created == Some(Created::Whole)
+    }
+
     /// Returns whether a znode appears as a file, link or directory. `held_directory` is the czxid
     /// of the directory inode that the kernel has for its name. That znode stays a directory after
     /// losing its last child, so that `rm -rf` works.

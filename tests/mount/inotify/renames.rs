@@ -41,6 +41,31 @@ fn with_an_option_a_renamed_file_is_closed_too(mounts: &mut TwoMounts) {
     }
 }
 
+fn only_a_rename_to_a_suffix_closes_its_file(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir q tmp").ok();
+    let [remote, local] = [&mounts.here, &mounts.there].map(|it| Inotifywait::of(&it.join("q")));
+    let mut closed = Vec::new();
+    for (script, name) in [
+        ("echo 1 > t; mv t q/i-@seq", "i-0000000000"),
+        (": > t; mv t q/i-@seq", "i-0000000001"),
+        ("echo 1 > tmp/t; mv tmp/t q/i-@eph,seq", "i-0000000002"),
+        ("echo 1 > t; mv t q/web@eph", "web"),
+        ("echo 2 > t; mv t q/web@eph", "web"),
+    ] {
+        mounts.there.sh(script).ok();
+        closed.push(name);
+        for watcher in [&remote, &local] {
+            wait_until(script, LIMIT, || watcher.names_of("CLOSE_WRITE") == closed);
+        }
+    }
+    assert_eq!(remote.names_of("MOVED_TO"), closed);
+    let others = "echo 3 > t; mv t q/i-0000000000; mv q/i-0000000001 q/empty; mv q/web q/other
+        echo 4 > t; mv t q/i-0000000009; mkdir q/end";
+    mounts.there.sh(others).ok();
+    remote.wait_for("CREATE,ISDIR end");
+    assert_eq!(remote.names_of("CLOSE_WRITE"), closed);
+}
+
 fn a_job_that_two_hosts_claim_by_renaming_runs_once(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir jobs").ok();
     let worker = "cd jobs; exec inotifywait -m -e close_write --format %f . \
@@ -134,5 +159,6 @@ on_steady_znoded![
     tail_prints_each_published_value,
     the_source_may_have_the_name_of_a_removed_directory,
     with_an_option_a_renamed_file_is_closed_too,
+    only_a_rename_to_a_suffix_closes_its_file,
     a_job_that_two_hosts_claim_by_renaming_runs_once,
 ];

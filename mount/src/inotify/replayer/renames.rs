@@ -68,7 +68,8 @@ impl Replayer {
         let set = PendingChange { is_changed: true, zxid, after, attempts, ..Default::default() };
         let mut target = self.case(&rename.to, number, set, &reading);
         target.later.replayed = None;
-        let closes = self.tree.behavior().close_after_rename;
+        let closes = self.tree.behavior().close_after_rename
+            || target.now.is_some_and(|now| now.is_created_whole(rename.zxid));
         let mut plans = 1..PLANS_MAX.get();
         let (steps, moved) = loop {
             let plan = plan::rename(&self.cache.lock(), rename, &target, closes);

@@ -9,7 +9,7 @@ use super::{Name, RenameKind, checked, raise_barriers, renamer, targets_of};
 use crate::cache::{Dentry, Moment, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Result, require};
-use crate::metadata::Metadata;
+use crate::metadata::{Created, Metadata};
 use crate::naming;
 use crate::naming::suffix::Suffix;
 use crate::ops::lifetimes::{fits, holds};
@@ -48,7 +48,11 @@ pub(super) async fn try_move(
     }
     let sources = std::slice::from_ref(&source);
     let operations = checked(move_subtree(sources, &to.path, None, renamer(fs)), sources)?;
-    let acl = new_acls(&operations).next().map(|(_, acl)| acl.to_vec()).unwrap_or_default();
+    let mut acl = new_acls(&operations).next().map(|(_, acl)| acl.to_vec()).unwrap_or_default();
+    if fs.access.stores_metadata() && !to.is_plain && !acl.is_empty() {
+        // Other mounts see an ordinary rename, and must report the close of a new file.
+        acl = Metadata { created: Some(Created::Whole), ..Metadata::of(&acl) }.stored_in(&acl);
+    }
     let (mode, ttl_ms) = (suffix.create_mode(), suffix.time_to_live_ms());
     let new = CreateRequest::new(&to.path, source.data.clone(), acl, mode, ttl_ms);
     let lineage = lock_znode::lineage(fs, caller.thread, suffix).await;
