@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use znodefs::escape;
@@ -63,8 +64,10 @@ impl Committer {
     /// Keeps a file from replacing another, since it lacks changes that its writer has made.
     pub(crate) fn mark_incomplete(&self, file: &FileHandle) {
         if let Ok(inode) = self.cache.live_inode(file.inode) {
-            let as_of = self.tree.service().last_zxid().max(inode.znode.stat.mzxid);
-            self.incomplete.lock().dropped(&inode.path, file.opening, as_of);
+            let (znode, seen) =
+                ((&*inode.path, &inode.znode.stat), self.tree.service().last_zxid());
+            let replaces = file.is_replacing.load(Ordering::Relaxed);
+            self.incomplete.lock().dropped(znode, file.opening, replaces, seen);
         }
     }
 

@@ -51,11 +51,16 @@ fn a_write_that_is_closed_in_an_outage_is_reported() {
     let server = Znoded::start();
     let link = Proxy::of(&server.address());
     let mut mount = Mount::of(link.address(), &["-o", "timeout=4"]);
+    mount.sh("echo old > cut; touch cut.1").ok();
     let writer = Background::start(&mount, "exec 3> cut; date >&3; echo written; exec sleep 1000");
     writer.wait_for("written");
     link.cut();
     drop(writer);
     expect_trace(&mut mount, "cut", "");
+    link.mend();
+    wait_until("the outage ends", LIMIT, || mount.sh("sync -d .").code == 0);
+    mount.sh("mv cut cut.1").fails("Input/output error");
+    assert_eq!(mount.sh("mv cut cut.1 && cat cut.1").ok(), "old\n");
 }
 
 #[test]
@@ -66,7 +71,10 @@ fn a_file_that_has_lost_data_replaces_nothing_until_it_is_written_again() {
     mount.sh("mkdir q d; $Z quota set /q --hard-bytes 8; echo old | tee f d/@data").ok();
     let losses = [
         "echo much too long > q/t",
-        "echo one > q/t; echo much too long > q/t",
+        "echo one > q/t; echo much too long >> q/t",
+        "echo one > q/t; echo much too long >> q/t; echo much too long > q/t",
+        "echo one > q/t; { echo a | dd conv=fsync; echo much too long; } > q/t",
+        ": > q/t; echo much too long > q/t",
         "echo much too long > q/t; touch q/t; chmod 600 q/t; cat q/t",
         "echo much too long > q/u; mv q/u q/t",
         "head -c 2000000 /dev/zero > q/t",
@@ -86,5 +94,29 @@ fn a_file_that_has_lost_data_replaces_nothing_until_it_is_written_again() {
     for repair in repairs {
         mount.sh("rm -f q/t; echo much too long > q/t; exit $?");
         mount.sh(&format!("{repair}; mv q/t f")).ok();
+    }
+}
+
+#[test]
+fn a_file_that_has_kept_its_old_value_is_refused_once() {
+    let server = Znoded::configured("enforceQuota=true\n", "");
+    let znode = format!("{} --servers {}", binary("znode").display(), server.address());
+    let mut mount = server.mount(&[]).with_shell(|shell| shell.variable("Z", znode));
+    mount.sh("mkdir q; $Z quota set /q --hard-bytes 8").ok();
+    let losses = [
+        "echo much too long > q/f",
+        "date > q/f; date > q/f; touch q/f",
+        "date | dd conv=fsync,notrunc > q/f",
+        "mv q/f q/g; date > q/g; mv q/g q/f",
+        "head -c 2000000 /dev/zero > q/f",
+        "mkdir l@pid=$$; { echo x; $Z rm /l; } > q/f",
+    ];
+    for (number, loss) in losses.into_iter().enumerate() {
+        mount.sh(&format!("echo older > f.1; echo old > q/f; {loss}; exit $?"));
+        if number == 1 {
+            mount.take_over(&[&server.address()]);
+        }
+        mount.sh("mv q/f f.1").fails("Input/output error");
+        assert_eq!(mount.sh("cat f.1; mv q/f f.1; cat f.1").output(), "older\nold\n", "{loss}");
     }
 }
