@@ -184,6 +184,39 @@ fn large_new_files_share_the_rate_limit_of_their_directory() {
 }
 
 #[test]
+fn small_new_files_share_that_limit_also_in_new_subdirectories() {
+    let server = Znoded::start();
+    let (here, _there, _proxy) = behind_proxy(&server, "stale=1h");
+    wait_until_refreshed(&here);
+    here.sh("ls app/empty").ok();
+    let (mut client, began) = (WireClient::connect(&server.address()), now());
+    for number in 0..150 {
+        client.create(&format!("/app/empty/{number}"), None);
+        client.create(&format!("/app/empty/{number}/report"), Some(&[0; 15_000]));
+    }
+    wait_until_refreshed(&here);
+    let bytes = statistic(&here, "stale_bytes");
+    assert!((700_000..1_100_000 + (now() - began) * 16_384).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn unread_files_displace_nothing_that_was_read() {
+    let server = Znoded::start();
+    let (here, there, proxy) = behind_proxy(&server, "stale=1h,timeout=4,cache_size=100K");
+    there.sh("mkdir reports rules").ok();
+    wait_until_refreshed(&here);
+    here.sh("cat app/config; ls rules reports").ok();
+    for round in 1..=4 {
+        let flood = format!("head --bytes=15000 /dev/zero | tee reports/{round}{{a,b,c,d,e}}");
+        there.sh(&format!("{flood} > /dev/null; echo {round} > rules/{round}")).ok();
+        here.sh("sync -d .; ls -l reports").ok();
+    }
+    cut(&proxy, &here);
+    let read = here.sh("cat app/config rules/*; ls reports | wc --lines").output();
+    assert_eq!(read, "one\n1\n2\n3\n4\n20\n");
+}
+
+#[test]
 fn a_session_and_its_locks_outlast_an_outage_without_a_read_only_server() {
     let mut ensemble = Ensemble::start(3, 0);
     let here = Mount::of(&ensemble.address(1), &["-o", "stale=1h,timeout=6"]);

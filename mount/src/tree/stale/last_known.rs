@@ -1,5 +1,6 @@
 //! The znodes that programs have read, as they were at the last reply of a server. A state machine
-//! without I/O. Bounded in bytes, least recently used first out.
+//! without I/O. Bounded in bytes, least recently used first out. The new entries of listed
+//! directories are kept too, but displace nothing that a program has read.
 //!
 //! No program has seen a later state than that of the last reply, so none goes back in time. Events
 //! therefore take effect with the next reply, which also proves that all events of a transaction
@@ -8,6 +9,7 @@
 mod completeness;
 #[cfg(test)]
 mod tests;
+mod unread;
 mod znode;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -25,6 +27,7 @@ use crate::formats::v1::SavedEntries;
 use crate::metadata::permission::ProvedIdentities;
 use crate::options::limit::Limit;
 use completeness::Completeness;
+use unread::{Spare, Unread};
 use znode::Found;
 pub(super) use znode::stat_of;
 use znode::{Entry, Parts};
@@ -34,6 +37,10 @@ const ABSENT_MAX: Limit = Limit::new(4096, 4);
 
 /// The maximum number of watch events that are buffered until the next reply applies them.
 const EVENTS_MAX: Limit = Limit::new(1 << 16, 2);
+
+/// What no program has read may always take one part in so many of the limit, if need be on top of
+/// it. Otherwise no directory would stay complete once the cache is full.
+const UNREAD_SHARE: usize = 16;
 
 /// A kind of read that `-o stale` can serve from its cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +96,7 @@ pub(super) struct LastKnown {
     /// The events since the last reply.
     events: Vec<(EventType, Box<str>, Option<Zxid>)>,
     completeness: Completeness,
+    unread: Unread,
     identities: ProvedIdentities,
     is_connected: bool,
 }
@@ -105,6 +113,7 @@ impl LastKnown {
             sent: VecDeque::new(),
             events: Vec::new(),
             completeness: Completeness::default(),
+            unread: Unread::default(),
             identities,
             is_connected: false,
         }
@@ -140,7 +149,7 @@ impl LastKnown {
         self.due.clear();
         if is_connected {
             // New listings will replace the names that programs have seen.
-            for (directory, _) in self.entries.iter().filter(|(_, entry)| entry.wanted.children) {
+            for (directory, _) in self.entries.iter().filter(|(_, entry)| entry.kept().children) {
                 self.completeness.check(directory, &self.entries);
             }
             for (path, entry) in self.entries.iter_mut() {
@@ -164,14 +173,17 @@ impl LastKnown {
         if !self.is_connected {
             return;
         }
-        self.add(znode, Parts::of(read));
+        self.add(znode, Parts { acl: true, ..Parts::of(read) });
+        if let Some(entry) = self.entries.peek_mut(znode).filter(|_| read == Read::Children) {
+            entry.is_being_listed = entry.names().is_none();
+        }
         if read == Read::Data {
             self.completeness.note_fetched(znode);
         }
         // Path resolution needs all ancestors, so touch them to have them evicted last.
         for directory in ancestry(znode).skip(1) {
-            if self.entries.get(directory).is_none() {
-                self.add(directory, Parts::default());
+            if self.entries.get(directory).is_none_or(|entry| !entry.wanted.acl) {
+                self.add(directory, Parts::of(Read::Acl));
                 self.request(directory, Parts::default());
             }
         }
@@ -209,7 +221,7 @@ impl LastKnown {
         if kind == EventType::NodeDeleted {
             self.remove_absent_below(znode);
         }
-        let parent = parent.and_then(|parent| Some((parent, self.entries.peek(parent)?.wanted)));
+        let parent = parent.and_then(|parent| Some((parent, self.entries.peek(parent)?.kept())));
         let is_new = kind == EventType::NodeCreated;
         // Cache the new child of a listed directory too: READDIR needs the type of each entry.
         if let Some((parent, _)) = parent.filter(|(_, wanted)| is_new && wanted.children) {
@@ -275,28 +287,39 @@ impl LastKnown {
             _ => return false,
         }
         self.want_if_new(znode);
-        if let Ok(Response::Children { names, .. }) = result
-            && self.entries.peek(znode).is_some_and(|entry| entry.wanted.children)
-        {
-            for child in names.iter().map(|name| path::join(znode, name)) {
-                if !self.entries.contains(&*child) {
-                    self.add(&child, Parts::default());
-                }
-                if self.entries.peek(&*child).is_some_and(|it| it.wanted == Parts::default()) {
-                    self.completeness.add_child(&child);
-                    self.want_if_new(&child);
-                }
-                self.request(&child, Parts::default());
-            }
+        if let Ok(Response::Children { names, .. }) = result {
+            self.add_children(znode, names);
         }
         true
+    }
+
+    /// Caches the children of a listed directory, since READDIR needs the type of each.
+    fn add_children(&mut self, directory: &str, names: &[String]) {
+        let listed = self.entries.peek_mut(directory).filter(|entry| entry.kept().children);
+        let Some(listed) = listed else { return };
+        let read = Parts { acl: std::mem::take(&mut listed.is_being_listed), ..Parts::default() };
+        for child in names.iter().map(|name| path::join(directory, name)) {
+            if read.acl || !self.entries.contains(&*child) {
+                self.add(&child, read);
+            }
+            if self
+                .entries
+                .peek(&*child)
+                .map(Entry::kept)
+                .is_some_and(|it| !it.data && !it.children)
+            {
+                self.completeness.add_child(&child);
+                self.want_if_new(&child);
+            }
+            self.request(&child, Parts::default());
+        }
     }
 
     /// Keeps the contents of a new entry in a complete directory, once its type and length are
     /// known.
     fn want_if_new(&mut self, znode: &str) {
         if let Some(entry) = self.entries.peek_mut(znode) {
-            entry.wanted = entry.wanted.union(self.completeness.wanted(znode, entry));
+            entry.ahead = entry.ahead.union(self.completeness.wanted(znode, entry));
         }
     }
 
@@ -338,10 +361,12 @@ impl LastKnown {
         self.entries.peek(znode).map_or(0, Entry::length)
     }
 
-    /// Returns the znode whose rate limit pays for a value: its directory for the first download of
-    /// a new file, since each new name would otherwise have an allowance of its own.
-    pub(super) fn payer<'a>(&self, znode: &'a str) -> &'a str {
-        path::parent(znode).filter(|_| self.completeness.is_new(znode)).unwrap_or(znode)
+    /// Returns the directory whose rate limit pays for a value that no program has read: the
+    /// nearest one that a program has listed. Each new name would otherwise have its own allowance.
+    pub(super) fn payer<'a>(&self, znode: &'a str) -> Option<&'a str> {
+        let wanted = |path: &str| self.entries.peek(path).map(|it| it.wanted).unwrap_or_default();
+        let listed = || ancestry(znode).skip(1).find(|it| wanted(it).children).unwrap_or("/");
+        (!wanted(znode).data).then(listed)
     }
 
     /// Schedules reads of a cached znode's ACL, data or children: those in `forced`, and those that
@@ -361,6 +386,7 @@ impl LastKnown {
         if self.entries.get(znode).is_none() {
             let entry = Entry::default();
             self.size += entry.cost(znode);
+            self.unread.replace(znode, [None, entry.unread(znode)]);
             self.entries.put(znode.into(), entry);
         }
         self.update(znode, |entry| entry.wanted = entry.wanted.union(parts));
@@ -368,34 +394,69 @@ impl LastKnown {
 
     /// Changes an entry if it exists, and then evicts entries until the cache is within its limits.
     fn update(&mut self, znode: &str, change: impl FnOnce(&mut Entry)) {
+        self.change(znode, change);
+        let read_cost = |entry: &Entry| entry.cost(znode) - entry.unread_contents().1;
+        if self.entries.peek(znode).is_some_and(|entry| read_cost(entry) > self.size_max) {
+            self.remove(znode);
+        }
+        while self.evict().is_some() {}
+    }
+
+    /// Changes an entry if it exists, and accounts for that.
+    fn change(&mut self, znode: &str, change: impl FnOnce(&mut Entry)) {
         let Some(entry) = self.entries.peek_mut(znode) else { return };
+        let unread = entry.unread(znode);
         self.size -= entry.cost(znode);
         change(entry);
-        let cost = entry.cost(znode);
-        self.size += cost;
+        self.size += entry.cost(znode);
+        self.unread.replace(znode, [unread, entry.unread(znode)]);
         if entry.is_absent() {
             self.absent.put(znode.into(), ());
             self.absent_paths.insert(znode.into());
         } else if self.absent.pop(znode).is_some() {
             self.absent_paths.remove(znode);
         }
-        if cost > self.size_max {
-            self.remove(znode);
+    }
+
+    /// Drops one thing. Returns `None` if the cache is within its limits.
+    fn evict(&mut self) -> Option<()> {
+        let oldest = if self.absent.len() > ABSENT_MAX.get() {
+            self.absent.peek_lru()?.0.clone()
+        } else if self.size > self.size_max && self.unread.size() > self.size_max / UNREAD_SHARE {
+            return self.evict_unread();
+        } else if self.size - self.unread.size() > self.size_max {
+            self.entries.peek_lru()?.0.clone()
+        } else {
+            return None;
+        };
+        self.remove(&oldest);
+        Some(())
+    }
+
+    fn evict_unread(&mut self) -> Option<()> {
+        let (spare, znode) = self.unread.next_to_drop()?;
+        match spare {
+            Spare::Absence => self.remove(&znode),
+            Spare::Contents => {
+                self.completeness.forget(&znode, self.entries.peek(&znode)?);
+                self.change(&znode, Entry::drop_unread_contents);
+            }
+            Spare::Entry => {
+                self.remove(&znode);
+                // The listing is of no use without this entry, and would grow with each new name.
+                self.change(path::parent(&znode)?, |directory| {
+                    directory.wanted.children = false;
+                    directory.drop_unread_contents();
+                });
+            }
         }
-        loop {
-            let oldest = match self.absent.len() > ABSENT_MAX.get() {
-                true => self.absent.peek_lru().map(|(path, ())| path),
-                false if self.size > self.size_max => self.entries.peek_lru().map(|(path, _)| path),
-                false => None,
-            };
-            let Some(oldest) = oldest.cloned() else { return };
-            self.remove(&oldest);
-        }
+        Some(())
     }
 
     fn remove(&mut self, znode: &str) {
         let Some(entry) = self.entries.pop(znode) else { return };
         self.size -= entry.cost(znode);
+        self.unread.replace(znode, [entry.unread(znode), None]);
         self.completeness.forget(znode, &entry);
         self.absent.pop(znode);
         self.absent_paths.remove(znode);
@@ -408,9 +469,17 @@ impl LastKnown {
     }
 
     pub(super) fn load(&mut self, saved: SavedEntries) {
-        for (znode, saved) in saved.0 {
-            self.add(&znode, Parts::default());
-            self.update(&znode, |entry| *entry = Entry::from_saved(saved));
+        let entries: Vec<_> =
+            saved.0.into_iter().map(|(znode, it)| (znode, Entry::from_saved(it))).collect();
+        // Mounts before 0.8 do not record the use of the directories on a path.
+        let read = entries.iter().filter(|(_, entry)| entry.wanted != Parts::default());
+        let above: BTreeSet<Box<str>> =
+            read.flat_map(|(znode, _)| ancestry(znode).skip(1).map(Box::from)).collect();
+        for (znode, mut loaded) in entries {
+            loaded.wanted.acl |= above.contains(&*znode);
+            loaded.ahead = loaded.unread_contents().0;
+            self.add(&znode, loaded.wanted);
+            self.update(&znode, |entry| *entry = loaded);
         }
     }
 }

@@ -54,7 +54,7 @@ impl Completeness {
         }
     }
 
-    pub(super) fn is_new(&self, znode: &str) -> bool {
+    fn is_new(&self, znode: &str) -> bool {
         self.new.contains(znode)
     }
 
@@ -85,7 +85,7 @@ impl Completeness {
         contents
     }
 
-    /// Records that an entry was evicted. Its directory no longer fits into the cache.
+    /// Records that an entry or its contents were evicted. Its directory no longer fits.
     pub(super) fn forget(&mut self, znode: &str, entry: &Entry) {
         self.new.remove(znode);
         self.verdicts.remove(znode);
@@ -99,13 +99,13 @@ impl Completeness {
     }
 }
 
-/// Returns the contents of a znode that no program has read; `None` if its type is unknown. An
+/// Returns the contents of a znode that are not kept; `None` if its type is unknown. An
 /// empty file has none.
 fn unread_contents(entry: &Entry) -> Option<Parts> {
     let contents = entry.contents()?;
     Some(Parts {
-        data: contents.data && !entry.wanted.data && entry.length() > 0,
-        children: contents.children && !entry.wanted.children,
+        data: contents.data && !entry.kept().data && entry.length() > 0,
+        children: contents.children && !entry.kept().children,
         acl: false,
     })
 }

@@ -242,3 +242,42 @@ fn a_directory_with_an_unread_file_gets_no_values() {
     rig.refresh();
     assert_eq!(rig.recall(Read::Data, "/d/new"), "2");
 }
+
+#[test]
+fn a_flood_of_unread_files_displaces_nothing_in_other_directories() {
+    for (count, length, is_listed) in [(20, 15_000, true), (2000, 1, false)] {
+        let mut rig = with_files_read();
+        rig.known.size_max = 100_000;
+        rig.write("/flood", Some(""));
+        ["/d", "/flood"].into_iter().for_each(|znode| rig.read(Read::Children, znode));
+        let flood = (0..count).map(|number| (format!("/flood/{number}"), length));
+        let files =
+            [("/d/before".into(), 3)].into_iter().chain(flood).chain([("/d/after".into(), 3)]);
+        for (number, (znode, length)) in files.enumerate() {
+            rig.write(&znode, Some(&"x".repeat(length)));
+            rig.refresh();
+            assert!(rig.known.size() <= 100_000);
+            if number == 5 {
+                let saved = rig.known.save();
+                rig.known = Rig::new(100_000).known;
+                rig.known.load(saved);
+            }
+        }
+        let values = ["/d/a", "/d/before", "/d/after"].map(|znode| rig.recall(Read::Data, znode));
+        assert_eq!(values, ["1", "xxx", "xxx"]);
+        assert_eq!(rig.recall(Read::Children, "/flood") != "unknown", is_listed);
+    }
+}
+
+#[test]
+fn a_small_directory_stays_complete_in_a_full_cache() {
+    let mut rig = with_files_read();
+    rig.write("/large", Some(&"x".repeat(50_000)));
+    rig.read(Read::Data, "/large");
+    rig.read(Read::Children, "/d");
+    rig.known.size_max = rig.known.size() + 100;
+    rig.write("/d/c", Some("new"));
+    rig.refresh();
+    assert_eq!(["/d/a", "/d/c"].map(|znode| rig.recall(Read::Data, znode)), ["1", "new"]);
+    assert_eq!(rig.recall(Read::Data, "/large").len(), 50_000);
+}

@@ -10,6 +10,7 @@ use znodefs::wire::Response;
 use znodefs::{Acl, ErrorCode, SessionId, Stat, Zxid};
 
 use super::Read;
+use super::unread::Spare;
 use crate::formats::{convert, v1};
 use crate::tree::count_child;
 
@@ -105,8 +106,13 @@ impl Names {
 
 #[derive(Clone, Default)]
 pub(super) struct Entry {
-    /// Which of ACL, data and children programs have read, and are therefore kept up to date.
+    /// Which of ACL, data and children programs have read, and are therefore kept up to date. Any
+    /// use of the znode counts as a read of its ACL.
     pub wanted: Parts,
+    /// The contents that are kept up to date only so that the znode's directory stays complete.
+    pub ahead: Parts,
+    /// Whether the names of the children are being fetched for a program's listing.
+    pub is_being_listed: bool,
     found: Found,
     /// Whether the cached state was still current at the session's last reply. Only then may it be
     /// served.
@@ -114,6 +120,47 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    /// Returns the parts that are kept up to date.
+    pub(super) fn kept(&self) -> Parts {
+        self.wanted.union(self.ahead)
+    }
+
+    /// Returns the cached contents that no program has read, and their cost.
+    pub(super) fn unread_contents(&self) -> (Parts, usize) {
+        let Found::Present(known) = &self.found else { return Default::default() };
+        let data = known
+            .data
+            .iter()
+            .flatten()
+            .filter(|_| !self.wanted.data)
+            .map(Bytes::len)
+            .sum::<usize>();
+        let is_needed = self.wanted.children || may_be_lock_directory(&known.stat);
+        let names = known.children.as_ref().filter(|_| !is_needed);
+        let parts = Parts { acl: false, data: data > 0, children: names.is_some() };
+        (parts, data + names.map_or(0, |names| names.cost))
+    }
+
+    /// Returns what to drop first of the parts that no program has read, and the cost of them all.
+    pub(super) fn unread(&self, path: &str) -> Option<(Spare, usize)> {
+        match (self.wanted == Parts::default(), self.unread_contents().1) {
+            (false, 0) => None,
+            (false, contents) => Some((Spare::Contents, contents)),
+            (true, 0) if self.is_absent() => Some((Spare::Absence, self.cost(path))),
+            (true, 0) => Some((Spare::Entry, self.cost(path))),
+            (true, _) => Some((Spare::Contents, self.cost(path))),
+        }
+    }
+
+    pub(super) fn drop_unread_contents(&mut self) {
+        let (unread, _) = self.unread_contents();
+        self.ahead = Parts::default();
+        if let Found::Present(known) = &mut self.found {
+            known.data.take_if(|_| unread.data);
+            known.children.take_if(|_| unread.children);
+        }
+    }
+
     pub(super) fn set(&mut self, found: Found) {
         (self.found, self.is_confirmed) = (found, true);
     }
@@ -152,7 +199,7 @@ impl Entry {
 
     pub(super) fn may_be_directory(&self) -> bool {
         match &self.found {
-            Found::Present(known) if !self.wanted.children => {
+            Found::Present(known) if !self.kept().children => {
                 let has_data = known.stat.data_length > 0;
                 !is_ephemeral(&known.stat) && (known.stat.num_children > 0 || !has_data)
             }
@@ -178,7 +225,7 @@ impl Entry {
             Found::Unknown => Parts { acl: true, ..self.wanted },
             Found::Present(known) if !is_ephemeral(&known.stat) => stat_only.union(Parts {
                 acl: known.acl.is_none(),
-                data: known.data.is_none() && (self.wanted.data || known.stat.data_length == 0),
+                data: known.data.is_none() && (self.kept().data || known.stat.data_length == 0),
                 children: known.children.is_none() && self.needs_children(&known.stat),
             }),
             _ => stat_only,
@@ -188,7 +235,7 @@ impl Entry {
     /// Returns whether to cache the children: if a program has listed them, or if they are needed
     /// to recognize a lock directory.
     fn needs_children(&self, stat: &Stat) -> bool {
-        self.wanted.children || may_be_lock_directory(stat)
+        self.kept().children || may_be_lock_directory(stat)
     }
 
     /// Records a reply with a stat.
@@ -206,7 +253,7 @@ impl Entry {
             _ if is_ephemeral(&stat) => {}
             Response::Acl { acl, .. } => known.acl = Some(acl.clone()),
             // Copy the data, since a slice would keep the whole network buffer alive.
-            Response::Data { data, .. } if self.wanted.data || stat.data_length == 0 => {
+            Response::Data { data, .. } if self.kept().data || stat.data_length == 0 => {
                 known.data = Some(data.as_deref().map(Bytes::copy_from_slice));
             }
             Response::Children { names, .. } if self.needs_children(&stat) => {
@@ -258,7 +305,10 @@ impl Entry {
     }
 }
 
-convert!(struct Entry = v1::Entry { wanted, found, is_confirmed });
+convert! {
+    struct Entry = v1::Entry { wanted, found, is_confirmed }
+    unsaved { ahead, is_being_listed }
+}
 convert!(struct Parts = v1::Parts { acl, data, children });
 convert!(enum Found = v1::Found { Unknown, Absent, Denied, Present(znode) });
 convert!(struct Present = v1::Present { stat, acl, data, children });
