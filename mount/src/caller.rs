@@ -28,7 +28,7 @@
 //! | who has a locked file open | the holder and the end of a file lock | `locks/holder.rs` |
 //! | **system call** | | |
 //! | `fcntl` or `flock` | the owner of a file lock | `ops/locking.rs` |
-//! | `unlink` or `rmdir` | the placeholder of a lost lock | `ops/lifetimes.rs` |
+//! | `unlink` or `rmdir` | the placeholder of a lost lock; that an expired file is not missed | `ops/lifetimes.rs`, `ops/lock_znode/given_back.rs` |
 //! | path or descriptor, and the thread's recent calls | whether `ESTALE` makes the kernel retry | `ops/estale.rs` |
 //! | a call that only creates | `EEXIST` for a private lock | `ops/area.rs` |
 //! | a call that finds a lost lock gone and does not write it, then a new lock of its type | that the holder has cleaned up; wrong if it ignores the result | `ops/area/next_job.rs` |

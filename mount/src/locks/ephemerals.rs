@@ -83,6 +83,26 @@ impl Ephemerals {
         self.live.remove(path);
     }
 
+    /// Returns whether any file has ended with a session, or may have.
+    pub(crate) fn has_missing(&self) -> bool {
+        !self.expired.is_empty() || !self.deleted.is_empty()
+    }
+
+    pub(crate) fn is_missing(&self, path: &str) -> bool {
+        self.expired.contains_key(path) || self.deleted.iter().any(|(deleted, _)| deleted == path)
+    }
+
+    pub(crate) fn is_live(&self, path: &str) -> bool {
+        self.live.contains_key(path)
+    }
+
+    /// Records that a program no longer wants a file, so that its end is not a problem.
+    pub(crate) fn given_back(&mut self, path: &str) {
+        self.live.remove(path);
+        self.deleted.retain(|(deleted, _)| deleted != path);
+        self.expired.remove(path);
+    }
+
     /// Returns the files at and below `from`, with the paths that a rename to `to` gives them.
     pub(super) fn renamed(&self, from: &str, to: &str) -> Vec<(String, Ephemeral)> {
         let from_path = self.live.range(from.to_string()..);

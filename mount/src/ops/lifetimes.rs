@@ -9,6 +9,7 @@ use fuser::Errno;
 use znodefs::wire::{EventType, WatchedEvent};
 use znodefs::{Stat, path};
 
+use super::lock_znode::given_back;
 use super::locking::pitfalls;
 use super::{Filesystem, area};
 use crate::cache::{Dentry, Inode};
@@ -61,6 +62,7 @@ pub(crate) async fn guard<T>(
     if result.is_ok() {
         left.into_iter().for_each(|(id, _)| fs.locks.registry().unfence(id));
     } else if let Mutation::Removes(parent, name) = mutation {
+        given_back::note_failed_removal(fs, (parent, name));
         Box::pin(give_back_if_lost(fs, caller, (parent, name))).await;
     }
     result

@@ -1,5 +1,7 @@
 //! Registers a new ephemeral or TTL znode as a lock, and deletes it when its process exits.
 
+pub(super) mod given_back;
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -12,6 +12,7 @@ use znodefs::{ErrorCode, SessionId, path};
 
 use super::access::{Ownership, want};
 use super::lifetimes::{find_lock_placeholder, fits, holds};
+use super::lock_znode::given_back;
 use super::{Filesystem, area};
 use crate::cache::recent::Act;
 use crate::cache::view::absence::Proof;
@@ -52,6 +53,7 @@ pub(crate) async fn lookup(
     };
     let request = || request_entry(fs, caller, parent, name);
     let found = fs.tree.or_known(retry_if_renamed(fs, parent, request), known).await;
+    given_back::note_lookup(fs, caller, (parent, name)).await;
     if let Err(failure) = &found {
         area::note_failed_lookup(fs, caller, (parent, name), failure).await;
     }

@@ -66,6 +66,32 @@ fn files_that_end_with_a_session_are_named_until_they_are_made_again() {
     assert_eq!(world.sh("sync -d .; cat @status/problems").ok(), "");
 }
 
+#[test]
+fn a_lost_lock_that_is_given_back_is_no_problem() {
+    let server = Znoded::start();
+    let link = Proxy::of(&server.address());
+    let mut world = World::of(&server, &[]);
+    world.mount = Mount::of(link.address(), &["-o", "session_timeout=4"]);
+    let script = "mkdir d; cd d; mkdir n-@eph,seq {a,b,c,early,taken,kept}@eph e@eph,container
+        echo ip > web1@eph; set -C; : > f@eph
+        trap 'rmdir early; echo tried' USR1
+        trap 'rmdir a b@eph n-0000000000 taken; [ -d c ] && rmdir c; rm -rf e f; cat web1
+            echo cleaned' USR2
+        echo ready; while :; do sleep 0.05; done";
+    let mut holder = Background::start(&world.mount, script);
+    holder.wait_for("ready");
+    link.cut();
+    holder.process().signal(Signal::SIGUSR1);
+    holder.wait_for("tried");
+    wait_until_gone(&world, "/d/web1");
+    world.client().create("/d/taken", None);
+    link.mend();
+    wait_until("the outage ends", Duration::from_secs(20), || world.sh("sync -d .").code == 0);
+    holder.process().signal(Signal::SIGUSR2);
+    holder.wait_for("cleaned");
+    assert_eq!(named(&world), "taken\n/d/kept /d/web1\n");
+}
+
 mod connected {
     use super::*;
 

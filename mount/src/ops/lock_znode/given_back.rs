@@ -1,0 +1,46 @@
+//! Notices the cleanup of an ephemeral znode that has ended with its session, so that
+//! `@status/problems` does not ask to create it again. `mkdir l@eph` may be a lock or a
+//! registration, and only the cleanup tells them apart. No fence depends on this.
+
+use std::ffi::OsStr;
+
+use crate::caller::Caller;
+use crate::caller::processes::inspect;
+use crate::locks::registry::{Registry, ids};
+use crate::ops::Filesystem;
+use crate::ops::lifetimes::path_of;
+
+/// Returns the path of a name whose znode has ended with a session, or may do so in this outage.
+fn missed_path(fs: &Filesystem, name: (u64, &OsStr)) -> Option<String> {
+    let is_cut_off = !fs.tree.is_connected();
+    if !is_cut_off && !fs.locks.ephemerals().has_missing() {
+        return None;
+    }
+    let path = path_of(fs, name)?;
+    let ephemerals = fs.locks.ephemerals();
+    (ephemerals.is_missing(&path) || is_cut_off && ephemerals.is_live(&path)).then_some(path)
+}
+
+/// Records a failed `UNLINK` or `RMDIR`.
+pub(crate) fn note_failed_removal(fs: &Filesystem, name: (u64, &OsStr)) {
+    if let Some(path) = missed_path(fs, name) {
+        fs.locks.ephemerals().given_back(&path);
+    }
+}
+
+/// Records a `LOOKUP` that is part of a removal, or with which a holder looks for its lost lock, as
+/// in `[ -d L ] && rmdir L`. The kernel sends no removal for an absent name.
+pub(crate) async fn note_lookup(fs: &Filesystem, caller: Caller, name: (u64, &OsStr)) {
+    let Some(path) = missed_path(fs, name) else { return };
+    let (thread, name) = (caller.thread, name.1.to_string_lossy().into_owned());
+    let removes = inspect(&fs.locks.processes, move |it| {
+        it.removal_call(thread).is_some() || it.is_removing(thread, &name)
+    });
+    // A fenced lock is listed until its fence ends.
+    let lost = |all: &Registry| {
+        ids(all.at(&path).filter(|it| it.is_lost() && it.excludes() && !all.is_fenced(it.id())))
+    };
+    if removes.await || !Box::pin(fs.locks.held_by(thread, lost)).await.is_empty() {
+        fs.locks.ephemerals().given_back(&path);
+    }
+}
