@@ -93,7 +93,7 @@ pub(crate) fn serve_filesystem(
     if let Some(events) = events {
         events.attach(&served.filesystem);
     }
-    let session = served.handshake(device, options, runtime.clone())?;
+    let session = served.handshake(device, runtime.clone())?;
     served.start(session, options, runtime)?;
     Ok(served)
 }
@@ -118,27 +118,18 @@ impl Served {
     }
 
     /// Performs the FUSE handshake: reads the INIT request from `channel` and replies.
-    fn handshake(
-        &self,
-        channel: OwnedFd,
-        options: &MountOptions,
-        runtime: Handle,
-    ) -> io::Result<FuseSession> {
+    fn handshake(&self, channel: OwnedFd, runtime: Handle) -> io::Result<FuseSession> {
         let adapter = adapter::Adapter {
             filesystem: self.filesystem.clone(),
             router: self.router.clone(),
             runtime,
         };
-        let access = match (options.allow_other, options.allow_root) {
-            (true, _) => fuser::SessionACL::All,
-            (false, true) => fuser::SessionACL::RootAndOwner,
-            (false, false) => fuser::SessionACL::Owner,
-        };
         let mut config = fuser::Config::default();
         // A single thread preserves the kernel's order (a RELEASE before the next OPEN). Handlers
         // never block: they start tasks.
         config.n_threads = Some(1);
-        fuser::Session::from_fd(adapter, channel, access, config)
+        // The adapter checks the user. `fuser` would refuse the FLUSH of an inherited descriptor.
+        fuser::Session::from_fd(adapter, channel, fuser::SessionACL::All, config)
     }
 
     fn start(

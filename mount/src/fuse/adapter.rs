@@ -43,9 +43,23 @@ pub(super) struct Adapter {
 }
 
 impl Adapter {
+    /// Returns whether a user may make a call. Any user may use a descriptor that it has inherited.
+    /// With `allow_root`, the kernel lets all users through.
+    fn admits(&self, uid: u32, inode: u64, call: &Call) -> bool {
+        let Filesystem { access, files, listings, .. } = &*self.filesystem;
+        // fstat(2) sends no handle.
+        let is_open = || !files.of(inode).is_empty() || listings.is_open(inode);
+        access.admits(uid)
+            || call.has_handle()
+            || matches!(call, Call::GetAttributes(_)) && is_open()
+    }
+
     /// Polls a call on the FUSE thread until it must wait, and only then spawns a task. So calls
     /// begin in the kernel's order.
     fn start(&self, request: &Request, inode: INodeNo, call: Call, reply: Reply) {
+        if !self.admits(request.uid(), inode.0, &call) {
+            return reply.fail(Errno::EACCES);
+        }
         let mut work = Box::pin(self.router.admit(
             &self.filesystem,
             Caller::of(request),

@@ -102,6 +102,18 @@ impl Call {
         }
     }
 
+    /// Returns whether the call certainly comes through an open file or directory.
+    pub(crate) fn has_handle(&self) -> bool {
+        match self {
+            Call::GetAttributes(handle) | Call::SetAttributes(handle, _) => handle.is_some(),
+            Call::Read { .. } | Call::Write { .. } | Call::Allocate => true,
+            Call::Flush(..) | Call::Fsync(_) | Call::Release(_) => true,
+            Call::ReadDirectory { .. } | Call::FsyncDirectory | Call::ReleaseDirectory(_) => true,
+            Call::TestLock(_) | Call::Lock { .. } | Call::Unlock(..) => true,
+            _ => false,
+        }
+    }
+
     pub(crate) fn created_name(&self) -> Option<&OsStr> {
         match self {
             Call::Mknod(name, _) | Call::Mkdir(name, _) => Some(name),

@@ -106,7 +106,7 @@ impl Successor {
         (saved, extensions): (SavedMount, Extensions),
     ) -> io::Result<Successor> {
         let served = Served::new(filesystem, device, helper);
-        let session = continue_session(&served, &options)?;
+        let session = continue_session(&served)?;
         served.router.status.open.load(saved.status_files, |_, text| text);
         let inherited = served.filesystem.load(saved.filesystem, extensions);
         Ok(Successor { served, session, options, inherited })
@@ -146,11 +146,11 @@ impl Successor {
 /// Creates a `fuser` session on an inherited device. `fuser` always waits for INIT, which the
 /// kernel sends only once. So it reads a synthetic INIT from a socket, whose descriptor dup3(2)
 /// then replaces with the device.
-fn continue_session(served: &Served, options: &MountOptions) -> io::Result<FuseSession> {
+fn continue_session(served: &Served) -> io::Result<FuseSession> {
     let flags = SockFlag::SOCK_CLOEXEC;
     let (kernel, channel) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, flags)?;
     nix::unistd::write(&kernel, &synthetic_init())?;
-    let session = served.handshake(channel, options, Handle::current())?;
+    let session = served.handshake(channel, Handle::current())?;
     let channel = session.as_fd().as_raw_fd();
     // SAFETY: both descriptors are open, and the session remains the only owner of its own.
     Errno::result(unsafe { libc::dup3(served.device.as_raw_fd(), channel, libc::O_CLOEXEC) })?;

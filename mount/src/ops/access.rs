@@ -102,6 +102,11 @@ impl Access {
         OpenMode { write_through: mode.write_through || self.options.sync, ..mode }
     }
 
+    /// Returns whether a user may enter the mount.
+    pub(crate) fn admits(&self, uid: u32) -> bool {
+        self.options.allow_other || uid == self.mounter.0 || self.options.allow_root && uid == 0
+    }
+
     /// Returns whether only the owner and root may enter the root directory.
     pub(super) fn is_closed_to_others(&self) -> bool {
         self.options.allow_root && !self.options.allow_other

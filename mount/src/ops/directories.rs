@@ -66,6 +66,10 @@ impl Listings {
         self.open.len()
     }
 
+    pub(crate) fn is_open(&self, inode: u64) -> bool {
+        !self.open.of(inode).is_empty()
+    }
+
     pub(crate) fn inode_of(&self, handle: u64) -> Option<u64> {
         self.open.get(handle).map(|open| open.inode)
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use znodefs_tests::reaper::Reaper;
-use znodefs_tests::{Directory, Mount, Server, Shell, Znoded, binary};
+use znodefs_tests::{Directory, Feature, Mount, Server, Shell, Znoded, binary};
 
 /// `USER:PASSWORD` of the mount's identity.
 const CREDENTIAL: &str = "keeper:a good password";
@@ -132,6 +132,42 @@ fn allow_root_protects_cached_files_from_other_users() {
         let path = mount.join(name);
         let line = format!("setpriv --reuid=65534 --clear-groups {command} {}", path.display());
         shell.sh(&line).fails("Permission denied");
+    }
+}
+
+#[test]
+fn another_user_can_use_an_inherited_descriptor_and_nothing_else() {
+    if !Feature::Root.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    for options in ["rw", "allow_root"] {
+        let mount = server.mount(&["-o", options]);
+        // The working directory is inherited too, and no mode protects it.
+        mount.sh("umask 0; mkdir -p d; echo x > d/open; : > d/f; chmod 600 d/f").ok();
+        let other = |command: &str| {
+            mount.sh(&format!("cd d; setpriv --reuid=65534 --regid=65534 --clear-groups {command}"))
+        };
+        assert_eq!(other("date +one > f && cat f").ok(), "one\n");
+        assert_eq!(other("date +two >> f && cat f").ok(), "one\ntwo\n");
+        assert_eq!(other("tr -d o <> f").ok(), "ne\ntw\n");
+        other("flock 9 9< f").ok();
+        if options == "allow_root" {
+            assert_eq!(other("cat < open > f && cat f").ok(), "x\n");
+            mount.sh("python3 -c 'import os; os.setuid(65534); os.ftruncate(1, 1)' 1<> d/f").ok();
+        }
+        for command in [
+            "cat open",
+            "cat /dev/fd/3",
+            "ls",
+            "touch open",
+            "mkdir new",
+            "rm -f open",
+            "mv open new",
+            "getfattr -n user.znode.acl open",
+        ] {
+            other(&format!("{command} 3<> open")).fails("Permission denied");
+        }
     }
 }
 
