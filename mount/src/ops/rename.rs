@@ -31,7 +31,7 @@ use crate::failure::{Failure, Result, Unless, require};
 use crate::files::commit::CommitContext;
 use crate::files::policy::Trigger;
 use crate::metadata::permission::is_masked;
-use crate::metadata::{nanoseconds, natural_time};
+use crate::metadata::{Metadata, nanoseconds, natural_time};
 use crate::naming::suffix::Suffix;
 use crate::naming::{self, FileName};
 use crate::tree::barriers::Barrier;
@@ -163,8 +163,17 @@ impl Name {
 
     /// Caches the value that a rename has given its target. The next rename over that file needs
     /// the value for open handles.
-    fn remember(&self, fs: &Filesystem, asked: Moment, value: Content) {
+    fn remember(
+        &self,
+        fs: &Filesystem,
+        asked: Moment,
+        source: &MovedZnode,
+        stats: &HashMap<String, Stat>,
+    ) {
+        // A lost reply has no stats.
+        let Some(&stat) = stats.get(&self.path) else { return };
         if let Some(inode) = fs.cache.find(self.parent, &self.shown) {
+            let value = Content { data: source.data.clone(), stat };
             fs.cache.lock().record(Outcome::Committed(asked, &inode, value));
         }
     }
@@ -330,6 +339,7 @@ async fn try_rename(
         _ => Target::new(&*to.path, &target.stat),
     });
     let target_stat = target.as_ref().map(|(target, _)| target.stat);
+    let outlives = target.as_ref().is_some_and(|(target, _)| makes_persistent(source, target));
     let mut kept =
         target.take().filter(|_| operations.first().is_some_and(RenameOperation::is_set));
     if let Some((target, Shape::File)) = &mut kept {
@@ -357,14 +367,21 @@ async fn try_rename(
     }
     drop((renaming, barriers));
     if let Some((kept, _)) = kept {
-        // A lost reply has no stats.
-        if let Some(stat) = stats.get(&to.path) {
-            to.remember(fs, asked, Content { data: source.data.clone(), stat: *stat });
-        }
+        to.remember(fs, asked, source, &stats);
         store_moved(fs, to, &kept.stat, source).await;
+    }
+    if outlives {
+        fs.locks.warn_made_persistent(&to.path);
     }
     area::note_renamed(fs, caller.thread, to.dentry(), source).await;
     Ok(true)
+}
+
+/// Returns whether a persistent znode replaces one that a program has asked to be ephemeral.
+fn makes_persistent(source: &MovedZnode, target: &Znode) -> bool {
+    source.stat.ephemeral_owner.0 == 0
+        && !target.is_persistent()
+        && !Metadata::of(&target.acl).has_area_lock_mark
 }
 
 /// Gives the inodes their new znodes. `kept` is a target whose znode has remained.
