@@ -26,6 +26,7 @@ mod web;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
 use znodefs::client::ConnectString;
 use znodefs::connection::ConnectionArguments;
@@ -84,7 +85,7 @@ fn parse_command_line<T: Into<OsString> + Clone>(
 ) -> Result<Cli, clap::Error> {
     let mut command = definition();
     let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
-    let matches = command.try_get_matches_from_mut(&arguments)?;
+    let matches = command.try_get_matches_from_mut(&arguments).map_err(suggest_status)?;
     if !arguments.iter().any(|argument| argument == "--") {
         check_data(&mut command, &matches)?;
     }
@@ -110,6 +111,15 @@ fn parse_command_line<T: Into<OsString> + Clone>(
         )
     );
     Ok(cli)
+}
+
+/// Suggests `ensemble status` for `znode status`. By spelling alone, clap suggests `stat`.
+fn suggest_status(mut error: clap::Error) -> clap::Error {
+    if error.get(ContextKind::InvalidSubcommand) == Some(&ContextValue::String("status".into())) {
+        let suggestion = ContextValue::String("znode ensemble status".into());
+        error.insert(ContextKind::SuggestedSubcommand, suggestion);
+    }
+    error
 }
 
 fn znode_arguments(matches: &ArgMatches) -> Vec<String> {
@@ -259,6 +269,13 @@ mod tests {
     #[test]
     fn the_command_line_definition_is_valid() {
         definition().debug_assert();
+    }
+
+    #[test]
+    fn status_leads_to_the_status_of_the_ensemble() {
+        let error = parse_command_line(["znode", "status"]).unwrap_err();
+        assert!(error.to_string().contains("'znode ensemble status'"), "{error}");
+        assert_eq!(error.exit_code(), 2);
     }
 
     #[test]
