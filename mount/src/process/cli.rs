@@ -84,7 +84,8 @@ Suffixes of new names (join them with commas, as in job-@seq,eph):
   NAME@pid=N        ephemeral, and ends with process N
   NAME@fd           ephemeral, and ends with the last close of the file
   NAME@seq          sequential: the servers append a counter to the name
-  NAME@ttl=TIME     ends after that time without changes and children
+  NAME@ttl=TIME     ends after that time (500ms, 30s, 10m, 1h, 7d) without changes and children;
+                    the servers need extendedTypesEnabled=true
   NAME@container    ends after its last child; with eph or pid=N, a lock that holds files
 
 Open flags in place of a suffix, together with O_CREAT|O_EXCL:
@@ -94,6 +95,13 @@ Other names:
   DIRECTORY/@data   the value of a znode that has children
   FILE@dir          the file as a directory, to create its first child
   @status           at the root: state, problems, session, server, events, watch, stats, stale
+
+In a shell:
+  exec 9<> job-@seq; read -r name <&9     learn the name that @seq gave; then write to >&9
+  mkdir master@eph                        elect one host (or set -C and >); touch succeeds on all
+  echo new > member; mv t member@eph      both keep a file ephemeral; sed -i and mv t member do not
+  getfattr -n user.znode.version FILE     print the version, which getfattr -d omits
+  znode set --version N /PATH DATA        write only if the znode has that version
 
 Examples:
   znode-mount --embedded ~/.local/share/znodefs ~/tree    a tree of your own

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use znodefs_tests::binaries::source_directory;
-use znodefs_tests::{Background, Directory, Mount, Proxy, Server, Shell, World, Znoded, on_znoded};
+use znodefs_tests::{Background, Directory, Mount, Proxy, Server, World, Znoded, on_znoded};
 
 use super::other_shell;
 
@@ -48,27 +48,21 @@ fn the_guides_lock_keeps_a_counter_exact(server: &mut dyn Server) {
 
 fn the_printed_locks_wait_only_for_another_holder(server: &mut dyn Server) {
     let world = World::of(server, &[]);
-    let readme = scripts("README.md").remove(0);
-    let above = Shell::new(world.mount.parent().expect("a directory"));
-    above.sh(&readme).fails("No such file or directory");
-    world.sh("mkdir app").ok();
-    assert_eq!(above.sh(&readme).ok(), world.sh("cat app/journal").ok());
     let read_only = world.mount_again(&["-o", "ro"]);
     for script in scripts("docs/locks.md") {
+        world.sh(&format!("mkdir gone; cd gone; rmdir ../gone; {script}")).fails("No such file");
         read_only.sh(&script).fails("Read-only file system");
     }
-    Shell::new(read_only.parent().expect("a directory")).sh(&readme).fails("Read-only file system");
 }
 
 /// The command either keeps the lock of its script, and so writes first, or is fenced.
 fn the_command_of_a_killed_script_overwrites_no_later_value(server: &mut dyn Server) {
     let world = World::of(server, &[]);
     let there = world.mount_again(&[]);
-    world.sh("mkdir -p mnt/app").ok();
     let shells = shells();
     let kills =
         shells.iter().map(|it| (it, Signal::SIGTERM)).chain([(&shells[0], Signal::SIGKILL)]);
-    for script in ["README.md", "docs/locks.md"].into_iter().flat_map(scripts) {
+    for script in scripts("docs/locks.md") {
         for (shell, signal) in kills.clone() {
             let running = Directory::new();
             let wait = format!("while [ -d {} ]; do sleep 0.05; done", running.display());
@@ -116,8 +110,7 @@ fn the_first_lock_of_the_readme_excludes_another_host() {
 fn the_printed_locks_are_released_and_report_a_failed_command() {
     let server = Znoded::start();
     let mount = server.mount(&[]);
-    mount.sh("mkdir -p mnt/app").ok();
-    for script in ["README.md", "docs/locks.md"].into_iter().flat_map(scripts) {
+    for script in scripts("docs/locks.md") {
         let add = with_command(&script, "n=$(cat n) && echo $((n + 1)) > n");
         let fail = with_command(&script, "false");
         let jobs =
