@@ -31,7 +31,7 @@
 //! | `unlink` or `rmdir` | the placeholder of a lost lock; that an expired file is not missed | `ops/lifetimes.rs`, `ops/lock_znode/given_back.rs` |
 //! | path or descriptor, and the thread's recent calls | whether `ESTALE` makes the kernel retry | `ops/estale.rs` |
 //! | a call that only creates | `EEXIST` for a private lock | `ops/area.rs` |
-//! | a call that finds a lost lock gone and does not write it, then a new lock of its type | that the holder has cleaned up; wrong if it ignores the result | `ops/area/next_job.rs` |
+//! | a call that finds a lost lock gone and does not write it, or removes another user's; then a new lock of its type | that the holder has cleaned up; wrong if it ignores the result | `ops/area/next_job.rs` |
 //! | **ancestry** | | |
 //! | ancestors, with a second of grace | holder, fence, and output under a lock | `locks/holder.rs`, `locks/fences.rs` |
 //! | a written number that is an ancestor's PID | that a lock ends with that process | `ops/area/pid_file.rs` |

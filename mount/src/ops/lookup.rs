@@ -54,9 +54,7 @@ pub(crate) async fn lookup(
     let request = || request_entry(fs, caller, parent, name);
     let found = fs.tree.or_known(retry_if_renamed(fs, parent, request), known).await;
     given_back::note_lookup(fs, caller, (parent, name)).await;
-    if let Err(failure) = &found {
-        area::note_failed_lookup(fs, caller, (parent, name), failure).await;
-    }
+    area::note_lookup(fs, caller, (parent, name), &found).await;
     if found.as_ref().is_err_and(|failure| failure.errno() == Errno::ENOENT)
         && let Some(placeholder) = find_lock_placeholder(fs, caller, (parent, name)).await
     {

@@ -3,34 +3,52 @@
 //! has found its lost lock gone, and then takes a new one of that type in that area, has given the
 //! old one back.
 //!
-//! A lookup that finds the next holder's lock never counts: after `[ -d L ] || exit`, the old holder
+//! A mere look at the next holder's lock never counts: after `[ -d L ] || exit`, the old holder
 //! believes that it still has `L`. A cleanup goes on to a removal then, which ends the fence.
 
 use std::ffi::OsStr;
 
-use fuser::Errno;
+use fuser::{Errno, FileType};
 use znodefs::{ErrorCode, path};
 
 use super::{is_area, takes_lock};
 use crate::caller::Caller;
-use crate::caller::processes::inspect;
-use crate::failure::Failure;
+use crate::caller::processes::{RemovalCall, inspect};
+use crate::failure::Result;
 use crate::locks::registry::{Lock, LockId};
 use crate::naming::{self, FileName};
 use crate::ops::Filesystem;
 use crate::ops::lifetimes::{fences_at, has_fence, path_of};
+use crate::ops::lookup::LookupReply;
 use crate::tree::Shape;
 
-/// Records a failed `LOOKUP` if it tells a holder that its lost lock is gone.
-pub(crate) async fn note_failed_lookup(
+/// Returns whether a holder's `LOOKUP` of its lost lock may be the only sign of a cleanup.
+async fn is_cleanup(fs: &Filesystem, caller: Caller, found: &Result<LookupReply>) -> bool {
+    let processes = &fs.locks.processes;
+    match found {
+        // If the next holder's lock is private, `[ -d L ]` is false too.
+        Err(it) if it.errno() == Errno::ENOENT || it.code() == Some(ErrorCode::NoAuth) => {
+            // `touch L` and `mkdir L` begin with a lookup whose result the program does not see.
+            !inspect(processes, move |it| it.writes_at_path(caller.thread)).await
+        }
+        // In a sticky area, the kernel itself refuses the removal of another user's lock.
+        Ok(LookupReply { attributes, .. }) if ![0, attributes.uid].contains(&caller.uid) => {
+            let is_directory = attributes.kind == FileType::Directory;
+            let removal = if is_directory { RemovalCall::Rmdir } else { RemovalCall::Unlink };
+            inspect(processes, move |it| it.removal_call(caller.thread)).await == Some(removal)
+        }
+        _ => false,
+    }
+}
+
+/// Records a `LOOKUP` with which a holder cleans up its lost lock.
+pub(crate) async fn note_lookup(
     fs: &Filesystem,
     caller: Caller,
     name: (u64, &OsStr),
-    failure: &Failure,
+    found: &Result<LookupReply>,
 ) {
-    // If the next holder's lock is private, `[ -d L ]` is false too, and no removal gets further.
-    let is_gone = failure.errno() == Errno::ENOENT || failure.code() == Some(ErrorCode::NoAuth);
-    if !is_gone || fs.locks.registry().fenced().next().is_none() || !is_area(fs, name.0) {
+    if fs.locks.registry().fenced().next().is_none() || !is_area(fs, name.0) {
         return;
     }
     let is_lock = |path: &String| fs.locks.registry().at(path).next().is_some();
@@ -39,17 +57,14 @@ pub(crate) async fn note_failed_lookup(
     if fs.tree.is_connected() {
         let _ = Box::pin(fs.locks.verify()).await;
     }
-    // `touch L` and `mkdir L` begin with a lookup too, whose result the program does not see.
-    if has_fence(fs, &path)
-        && !inspect(&fs.locks.processes, move |it| it.writes_at_path(caller.thread)).await
-    {
+    if has_fence(fs, &path) && Box::pin(is_cleanup(fs, caller, found)).await {
         let lost = Box::pin(fences_at(fs, caller, &path)).await;
         fs.locks.registry().looked_up.extend(lost);
     }
 }
 
-/// Returns the lost locks that a caller gives back if it creates this name exclusively and with this
-/// type, each with the path under which it was taken.
+/// Returns the lost locks that a caller gives back if it creates this name exclusively and with
+/// this type, each with the path under which it was taken.
 pub(crate) async fn left_behind(
     fs: &Filesystem,
     caller: Caller,

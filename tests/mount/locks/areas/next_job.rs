@@ -1,6 +1,6 @@
 //! A worker that has lost its lock in an area, and goes on to the next job.
 
-use znodefs_tests::{Directory, Feature, Mount, Server, Znoded, binary, wait_until};
+use znodefs_tests::{Background, Directory, Feature, Mount, Server, Znoded, binary, wait_until};
 
 use super::{SOON, hold, hosts};
 
@@ -53,6 +53,26 @@ fn a_worker_gets_its_next_job_if_the_next_holders_lock_is_private() {
     here.sh(script).ok();
 }
 
+/// A service user may have another ID on each host. The kernel then sends no `RMDIR`.
+#[test]
+fn a_worker_gets_its_next_job_if_a_sticky_area_stops_its_cleanup() {
+    if !Feature::Root.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let [_, there] = hosts(&server);
+    there.sh("chmod 1777 run").ok();
+    let here = server.mount(&["-o", "allow_other"]);
+    let script = r#"cd run; exec setpriv --reuid=65534 --clear-groups bash -c '
+        mkdir job && echo held; until [ -e taken ]; do sleep 0.05; done
+        [ -d job ] && rm -f job/f && mkdir inner && exit 1
+        rmdir job; mkdir next && touch out; exit $?'"#;
+    let mut worker = Background::start(&here, script);
+    worker.wait_for("held");
+    there.sh("znode rm -r /run/job; sync -d .; mkdir run/job; touch run/taken").ok();
+    assert_eq!(worker.code(), 0);
+}
+
 /// Commands that take a lock of each type, at the path that follows.
 const TAKE: [&str; 3] = ["mkdir", "echo $$ >", "ln -s $$"];
 
@@ -72,7 +92,7 @@ fn a_holder_that_was_not_told_of_its_loss_cannot_write() {
     let hosts = hosts(&server);
     for take in TAKE {
         let check = format!("{take} $THERE/$L; sync -d .; stat $L || exit; ls -l run");
-        for look in [&check, "touch $L; date >> $L; date > $L/progress"] {
+        for look in [&check, "touch $L; date >> $L; date >| $L/progress"] {
             let steps = format!("{look}; {take} $L.inner; sed -i s/a/b/ run/data");
             assert!(!writes_after(&hosts, take, &steps), "{steps}");
         }
