@@ -180,8 +180,9 @@ fn nothing_is_applied_or_answered_before_it_is_committed() {
 fn reports_renew_a_session_until_it_expires_which_ends_its_lease_at_once() {
     let mut core = Core::new();
     let connection = core.connect();
-    let (session_id, unknown) = (connection.outbox().session_id, SessionId(1));
-    let report = [(session_id, 10_000), (unknown, 10_000)];
+    let session_id = connection.outbox().session_id;
+    let unknown = SessionId(session_id.0 + 1);
+    let report = [(unknown, 10_000), (session_id, 10_000)];
     for _ in 0..3 {
         core.now.monotonic_ms += 9_000;
         core.replica.tick(core.now, &mut core.effects);
@@ -192,7 +193,7 @@ fn reports_renew_a_session_until_it_expires_which_ends_its_lease_at_once() {
     // Its end is not committed yet.
     core.now.monotonic_ms += 20_000;
     core.replica.tick(core.now, &mut core.effects);
-    assert_eq!(core.replica.renew_sessions(&report), [unknown, session_id]);
+    assert_eq!(core.replica.renew_sessions(&report), [session_id, unknown]);
     assert_eq!(connection.renewed.get(), LeaseStart::Unconfirmed);
 }
 
