@@ -70,7 +70,7 @@ fn given_up_at_ms(start_ms: u64, lives: bool, taken: impl Fn(u64) -> u64) -> u64
             }
             continue;
         }
-        harness.sent_bytes();
+        harness.session.outgoing.clear();
         let in_socket = 1_000_000_u64.saturating_sub(taken(now_ms.saturating_sub(start_ms)));
         harness.session.note_unacknowledged(in_socket as usize, harness.now);
         if harness.session.tick(harness.now, &mut harness.recorder).is_err() {
