@@ -29,6 +29,7 @@ use super::error::Error;
 use super::request_queue::{Completion, Reply};
 use super::session::{ClientSession, SessionConfig, SessionHandler, UNRELATED_TREE};
 use super::{ClientOptions, ClientState, ConnectString, SessionTicket, format_address};
+use crate::tls::errors::ConnectionFailure;
 use crate::tls::{ClientTls, REQUIRES_TLS, SocketReady, Transport, errors, is_tls_alert};
 use crate::zxid::SessionId;
 
@@ -249,7 +250,8 @@ impl ConnectionDriver {
     }
 
     /// Handles a lost connection or a failed connection attempt.
-    fn disconnected(&mut self, reason: &str) {
+    fn disconnected(&mut self, failure: &ConnectionFailure) {
+        let reason = &*failure.reason;
         let attempts = &self.shared.status.attempts;
         if self.established.is_none() && self.session.is_attached() {
             attempts.clear();
@@ -260,7 +262,7 @@ impl ConnectionDriver {
         if [errors::REVOKED, errors::EXPIRED].contains(&reason) {
             self.shared.status.is_barred.store(true, Ordering::Relaxed);
         }
-        attempts.set_reason(&self.name, reason);
+        attempts.set_reason(&self.name, failure.clone());
         if self.session.final_error().is_none() {
             tracing::debug!(server = %self.name, reason, "disconnected");
         }
@@ -317,7 +319,7 @@ impl ConnectionDriver {
     }
 
     /// Serves a connection until it is lost or must be dropped; returns the reason.
-    async fn serve(&mut self, mut stream: Transport, dialer: &mut Dialer) -> String {
+    async fn serve(&mut self, mut stream: Transport, dialer: &mut Dialer) -> ConnectionFailure {
         let mut input = BytesMut::with_capacity(READ_BUFFER_LENGTH);
         let shared = self.shared.clone();
         let timer = tokio::time::sleep(Duration::ZERO);
@@ -353,7 +355,7 @@ impl ConnectionDriver {
                     Ok(SocketReady::Read(_)) => {
                         self.session.receive(&mut input, self.start.elapsed(), &mut self.handler)
                     }
-                    Err(error) => Err(describe(&error)),
+                    Err(error) => return describe(&error),
                 },
                 () = shared.request_queue.submitted() => Ok(()),
                 index = &mut quorum, if self.session.is_read_only() => {
@@ -370,7 +372,7 @@ impl ConnectionDriver {
                 }
             };
             if let Err(reason) = result {
-                return reason;
+                return reason.into();
             }
         }
     }

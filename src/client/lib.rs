@@ -424,6 +424,13 @@ impl Client {
         self.shared.status.is_barred.load(Ordering::Relaxed)
     }
 
+    /// Returns whether each of the [`connection_failures`](Self::connection_failures) is a rejected
+    /// certificate, of the client or of the server.
+    #[doc(hidden)]
+    pub fn is_rejected(&self) -> bool {
+        self.state() != SessionState::Connected && self.shared.status.attempts.are_all_rejected()
+    }
+
     /// Returns the TLS settings of its options.
     pub fn tls(&self) -> Option<&tls::ClientTls> {
         self.shared.tls.as_ref()

@@ -28,6 +28,7 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, Error, InconsistentKeys};
 use tokio::net::TcpStream;
 
+use errors::ConnectionFailure;
 #[doc(inline)]
 pub use store::{KeyPassword, TlsError};
 #[doc(hidden)]
@@ -141,7 +142,11 @@ impl ClientTls {
     }
 
     /// Performs the handshake with the server at `host`. The error describes the reason.
-    pub(crate) async fn connect(&self, host: &str, stream: TcpStream) -> Result<Transport, String> {
+    pub(crate) async fn connect(
+        &self,
+        host: &str,
+        stream: TcpStream,
+    ) -> Result<Transport, ConnectionFailure> {
         let name = server_name(host).ok_or_else(|| {
             format!("invalid TLS host name '{host}': use another name of the server")
         })?;
@@ -150,7 +155,10 @@ impl ClientTls {
         let mut transport = Transport::new(stream);
         match transport.start_tls(session.into()).await {
             Ok(()) => Ok(transport),
-            Err(error) => Err(self.describe_handshake(&error)),
+            Err(error) => Err(ConnectionFailure {
+                reason: self.describe_handshake(&error),
+                is_rejection: errors::is_rejection(&error),
+            }),
         }
     }
 

@@ -111,7 +111,6 @@ impl Session {
     fn outage(&self) -> Option<Outage> {
         let failures = self.client.connection_failures();
         let reasons = failures.iter().map(|(server, reason)| format!("{server}: {reason}"));
-        let names_certificate = |(_, reason): &(_, String)| reason.contains("certificate");
         match self.client.state() {
             SessionState::Connected => None,
             SessionState::AuthFailed => {
@@ -119,8 +118,7 @@ impl Session {
             }
             _ => Some(Outage {
                 reason: format!("no server: {}", reasons.collect::<Vec<_>>().join("; ")),
-                is_rejection: self.client.is_barred()
-                    || !failures.is_empty() && failures.iter().all(names_certificate),
+                is_rejection: self.client.is_barred() || self.client.is_rejected(),
             }),
         }
     }

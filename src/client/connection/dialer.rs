@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::host_list::HostList;
 use crate::connect_string::format_address;
+use crate::tls::errors::ConnectionFailure;
 use crate::tls::{ClientTls, Transport, errors};
 
 /// Time between the starts of two connection attempts.
@@ -36,18 +37,24 @@ const CONNECTING: &str = "still connecting";
 
 /// All servers tried since the last connection, each with the reason of its last failure.
 #[derive(Clone, Default)]
-pub(crate) struct Attempts(Arc<Mutex<Vec<(String, String)>>>);
+pub(crate) struct Attempts(Arc<Mutex<Vec<(String, ConnectionFailure)>>>);
 
 impl Attempts {
     /// Sets the reason of a server. The start of a new attempt does not replace an earlier failure.
-    pub(crate) fn set_reason(&self, server: &str, reason: &str) {
-        let in_progress = |reason: &str| reason == RESOLVING || reason == CONNECTING;
+    pub(crate) fn set_reason(&self, server: &str, failure: impl Into<ConnectionFailure>) {
+        let failure = failure.into();
+        let in_progress = |it: &ConnectionFailure| [RESOLVING, CONNECTING].contains(&&*it.reason);
         let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match attempts.iter_mut().find(|(known, _)| known == server) {
-            Some((_, known)) if in_progress(reason) && !in_progress(known) => {}
-            Some((_, known)) => *known = reason.into(),
-            None => attempts.push((server.into(), reason.into())),
+            Some((_, known)) if in_progress(&failure) && !in_progress(known) => {}
+            Some((_, known)) => *known = failure,
+            None => attempts.push((server.into(), failure)),
         }
+    }
+
+    pub(crate) fn are_all_rejected(&self) -> bool {
+        let attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        !attempts.is_empty() && attempts.iter().all(|(_, failure)| failure.is_rejection)
     }
 
     pub(crate) fn clear(&self) {
@@ -55,7 +62,8 @@ impl Attempts {
     }
 
     pub(crate) fn list(&self) -> Vec<(String, String)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        attempts.iter().map(|(server, failure)| (server.clone(), failure.reason.clone())).collect()
     }
 }
 
@@ -72,7 +80,7 @@ pub(super) struct CandidateAddress {
 /// The result of one attempt, with the server as written in the connect string.
 pub(super) enum Dialed {
     Connected(String, Transport),
-    Failed(String, String),
+    Failed(String, ConnectionFailure),
 }
 
 /// Tries the servers in rounds. Resolves host names again in each round.
@@ -83,7 +91,7 @@ pub(super) struct Dialer {
     /// The time for one round.
     round_timeout: Duration,
     lookups: JoinSet<(usize, String, String, std::io::Result<Vec<SocketAddr>>)>,
-    connects: JoinSet<(CandidateAddress, Result<Transport, String>)>,
+    connects: JoinSet<(CandidateAddress, Result<Transport, ConnectionFailure>)>,
     /// The addresses with attempts in progress, and when the latest one began; the oldest first.
     connecting: Vec<(CandidateAddress, Instant)>,
     /// The connect requests without a response in time since the last established session.
@@ -210,7 +218,8 @@ impl Dialer {
                     }
                     Ok(addresses) => self.resolved(index, &host, &server, addresses),
                     Err(error) => {
-                        return Dialed::Failed(server, format!("cannot resolve host name: {error}"));
+                        let reason = format!("cannot resolve host name: {error}");
+                        return Dialed::Failed(server, reason.into());
                     }
                 },
                 () = tokio::time::sleep_until(self.start_at), if !is_due => {}
@@ -272,7 +281,9 @@ impl Dialer {
             };
             let result = match tokio::time::timeout(timeout, connected).await {
                 Ok(result) => result,
-                Err(_) => Err(format!("connection timed out after {:.1} s", timeout.as_secs_f64())),
+                Err(_) => {
+                    Err(format!("connection timed out after {:.1} s", timeout.as_secs_f64()).into())
+                }
             };
             (candidate, result)
         });
@@ -280,12 +291,13 @@ impl Dialer {
 }
 
 /// Formats an I/O error of a connection. The common ones get shorter texts than the system's.
-pub(super) fn describe(error: &std::io::Error) -> String {
-    match error.kind() {
+pub(super) fn describe(error: &std::io::Error) -> ConnectionFailure {
+    let reason = match error.kind() {
         std::io::ErrorKind::ConnectionRefused => "connection refused".into(),
         std::io::ErrorKind::ConnectionReset | std::io::ErrorKind::BrokenPipe => {
             "server closed the connection".into()
         }
         _ => errors::describe_to_client(error).unwrap_or_else(|| error.to_string()),
-    }
+    };
+    ConnectionFailure { reason, is_rejection: errors::is_rejection(error) }
 }

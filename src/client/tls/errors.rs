@@ -12,6 +12,21 @@ pub(crate) const EXPIRED: &str =
 pub(crate) const REVOKED: &str =
     "the server rejected the client's certificate (tls-cert) as revoked";
 
+/// Why a connection has ended, or could not be opened.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{reason}")]
+pub(crate) struct ConnectionFailure {
+    pub reason: String,
+    /// See [`is_rejection`].
+    pub is_rejection: bool,
+}
+
+impl<T: Into<String>> From<T> for ConnectionFailure {
+    fn from(reason: T) -> ConnectionFailure {
+        ConnectionFailure { reason: reason.into(), is_rejection: false }
+    }
+}
+
 /// A reason to reject a certificate for which rustls has no variant. It completes a sentence that
 /// begins with "the certificate".
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +41,31 @@ pub(super) fn rejection(predicate: &str) -> CertificateError {
 /// Returns the TLS error that caused an I/O error.
 pub fn of(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
+}
+
+/// Returns whether either side has rejected the certificate of the other, or misses it.
+pub(crate) fn is_rejection(error: &io::Error) -> bool {
+    use AlertDescription as Alert;
+    matches!(
+        of(error),
+        Some(
+            Error::InvalidCertificate(_)
+                | Error::NoCertificatesPresented
+                | Error::AlertReceived(
+                    Alert::CertificateRequired
+                        | Alert::NoCertificate
+                        | Alert::UnknownCA
+                        | Alert::DecryptError
+                        | Alert::CertificateExpired
+                        | Alert::CertificateRevoked
+                        | Alert::BadCertificate
+                        | Alert::CertificateUnknown
+                        | Alert::UnsupportedCertificate
+                        | Alert::ProtocolVersion
+                        | Alert::HandshakeFailure
+                )
+        )
+    )
 }
 
 /// Returns the hosts in a certificate from the error about another host.
