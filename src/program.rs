@@ -1,17 +1,22 @@
 //! Process-level code shared by `znoded`, `znode-mount` and `znode`: logging ([`log`]), standard
 //! output ([`output`]), the limit of file descriptors ([`descriptors`]), unused memory
 //! ([`memory`]), the table of mounts ([`mount_table`]), shell completion and manual pages
-//! ([`packaging`]), and systemd ([`service_manager`]).
+//! ([`packaging`]), systemd ([`service_manager`]), and ports for monitoring ([`socket`],
+//! [`newcomers`], [`http`], [`metrics`]).
 //!
 //! Programs must keep working if their log or output cannot be written, so nothing here panics.
 
 pub mod descriptors;
+pub mod http;
 pub mod log;
 pub mod memory;
+pub mod metrics;
 pub mod mount_table;
+pub mod newcomers;
 pub mod output;
 pub mod packaging;
 pub mod service_manager;
+pub mod socket;
 
 /// Returns whether this process ignores a signal, for example because nohup(1) started it.
 pub fn is_ignored(signal: nix::sys::signal::Signal) -> bool {

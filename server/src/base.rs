@@ -6,5 +6,4 @@ pub(crate) mod clock;
 pub(crate) mod distribution;
 pub(crate) mod environment;
 pub(crate) mod mailbox;
-pub(crate) mod newcomers;
 pub(crate) mod runtime;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use znodefs::client::Client;
+use znodefs::program::metrics::Port;
 use znodefs::program::service_manager;
 
 use super::plan::MountPlan;
@@ -64,7 +65,7 @@ pub(super) fn start(
     let postponed = plan.is_sharing_postponed.then(|| POSTPONED.to_string());
     postponed.iter().for_each(|problem| tracing::warn!("{problem}"));
     let metrics = Arc::new(Metrics::new(plan, served.clone(), client.clone()));
-    let mut port = plan.invocation.options.metrics.map(metrics::Port::new);
+    let mut port = plan.invocation.options.metrics.map(Port::new);
     if let Some(reporter) = reporter {
         tokio::spawn(reporter.keep_updated(heartbeats.clone()));
     }
@@ -74,10 +75,11 @@ pub(super) fn start(
         let mut states = client.state_changes();
         loop {
             metrics.note_session();
-            let closed = port.as_mut().and_then(|port| port.open(&metrics));
+            let shared = metrics.clone();
+            let closed = port.as_mut().and_then(|port| port.open(move || shared.text()));
             served.set_problems_of_process(closed.into_iter().chain(postponed.clone()).collect());
             let before = std::mem::replace(&mut current, served.current_request());
-            let mut is_steady = current.is_none() && port.iter().all(metrics::Port::is_open);
+            let mut is_steady = current.is_none() && port.iter().all(Port::is_open);
             // A busy thread counts as alive only once it has moved on to another request.
             if current.is_none() || before.is_some() && current != before {
                 let heartbeat = Heartbeat::of(&served, &client);

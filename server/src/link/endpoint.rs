@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use znodefs::program::log::Limiter;
+use znodefs::program::newcomers::{InUse, Newcomers};
 use znodefs::tls::{Revocations, Transport, revocable, role_of};
 use znodefs::wire::role::Role;
 use znodefs::wire::role::revocation::Revocable;
@@ -25,7 +26,6 @@ use znodefs::wire::role::revocation::Revocable;
 use super::handshake::{self, EnsembleId, HandshakeError, Hello, IncomingProtocol, ServerId};
 use super::peer_connection::SendQueue;
 use super::{LinkOptions, Resolver};
-use crate::base::newcomers::{InUse, Newcomers};
 use crate::security::tls::{QuorumTls, verify};
 
 /// Time limit for a connection and its handshake.

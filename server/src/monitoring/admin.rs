@@ -7,49 +7,26 @@ mod authorisation;
 mod commands;
 mod snapshot;
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::{Value, json};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
-use tracing::{debug, info, warn};
+use tracing::info;
 use znodefs::escape;
+use znodefs::program::http::{self, Body, accept, serve, text, text_response};
+use znodefs::program::metrics;
+use znodefs::program::newcomers::InUse;
 
-use crate::base::address;
-use crate::base::newcomers::{InUse, Newcomers};
 use crate::monitoring::four_letter_word;
 use crate::shared::SharedState;
 use crate::shared::status::ReplicaRole;
-
-/// The timeout for the headers of a request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The largest number of connections without backups. An additional one replaces the oldest, so
-/// that health checks always succeed.
-const CONNECTIONS_MAX: usize = 64;
-/// The number of connections that may wait to be accepted.
-const BACKLOG: u32 = 128;
-/// The pause after a failure to accept a connection.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// The content type of the text format of Prometheus.
-const METRICS_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
-
-type Body = BoxBody<Bytes, io::Error>;
 
 /// The service offered on a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,9 +45,7 @@ struct Admin {
 
 /// Opens the port. The error contains the address.
 pub(crate) fn bind(address: SocketAddr) -> Result<TcpListener, (SocketAddr, io::Error)> {
-    address::bind(address)
-        .and_then(|socket| socket.listen(BACKLOG))
-        .map_err(|error| (address, error))
+    http::listen(address).map_err(|error| (address, error))
 }
 
 /// Starts the server, which runs until the task is aborted.
@@ -104,50 +79,7 @@ pub fn serve_metrics(
     address: SocketAddr,
     metrics: impl Fn() -> String + Clone + Send + Sync + 'static,
 ) -> io::Result<JoinHandle<()>> {
-    let listener = bind(address).map_err(|(_, error)| error)?;
-    let answer = move |request: Request<Incoming>| {
-        std::future::ready(Ok(match (request.method(), request.uri().path()) {
-            (&Method::GET | &Method::HEAD, "/metrics") => {
-                text_response(StatusCode::OK, METRICS_FORMAT, metrics())
-            }
-            _ => text(StatusCode::NOT_FOUND, "see GET /metrics\n"),
-        }))
-    };
-    Ok(tokio::spawn(accept(listener, move |stream, peer, _| serve(stream, peer, answer.clone()))))
-}
-
-async fn accept<F>(listener: TcpListener, serve: impl Fn(TcpStream, SocketAddr, InUse) -> F)
-where
-    F: Future<Output = ()> + Send + 'static,
-{
-    let mut newcomers = Newcomers::new(CONNECTIONS_MAX);
-    loop {
-        match listener.accept().await {
-            Ok((stream, peer)) => {
-                let downloads = InUse::default();
-                let serving = serve(stream, peer, Arc::clone(&downloads));
-                newcomers.add(tokio::spawn(serving).abort_handle(), downloads);
-            }
-            Err(error) => {
-                warn!(%error, "cannot accept an HTTP connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-}
-
-async fn serve<F>(stream: TcpStream, peer: SocketAddr, answer: impl Fn(Request<Incoming>) -> F)
-where
-    F: Future<Output = Result<Response<Body>, Infallible>>,
-{
-    let served = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(REQUEST_TIMEOUT)
-        .serve_connection(TokioIo::new(stream), service_fn(answer))
-        .await;
-    if let Err(error) = served {
-        debug!(%peer, %error, "admin connection failed");
-    }
+    metrics::serve(address, metrics)
 }
 
 impl Admin {
@@ -164,7 +96,7 @@ impl Admin {
         match path.as_str() {
             "/metrics" => text_response(
                 StatusCode::OK,
-                METRICS_FORMAT,
+                metrics::FORMAT,
                 four_letter_word::prometheus(&self.shared),
             ),
             "/live" => text(StatusCode::OK, "live\n"),
@@ -209,18 +141,6 @@ impl Admin {
             None => failure(StatusCode::NOT_FOUND, name, "no such command: see /commands"),
         }
     }
-}
-
-fn text_response(status: StatusCode, content_type: &'static str, text: String) -> Response<Body> {
-    let body = Full::new(Bytes::from(text)).map_err(|never| match never {}).boxed();
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
-}
-
-fn text(status: StatusCode, text: &str) -> Response<Body> {
-    text_response(status, "text/plain; charset=utf-8", text.into())
 }
 
 fn json_response(status: StatusCode, value: &Value) -> Response<Body> {

@@ -1,11 +1,9 @@
 //! `-o metrics`: the mount's state in the text format of Prometheus.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use znodefs::client::Client;
-use znodefs::escape;
+use znodefs::program::metrics;
 use znodefs::tls::certificate;
 
 use crate::fuse::Served;
@@ -23,10 +21,6 @@ const COUNTS: [(&str, &str, &str); 8] = [
     ("cached_value_bytes", "cached_bytes", "Size of the cached values"),
 ];
 
-/// After this many failed binds, the metrics port is reported as a problem. The first may fail
-/// because a predecessor still has the port.
-const ATTEMPTS_MAX: u32 = 3;
-
 pub(super) struct Metrics {
     served: Served,
     client: Client,
@@ -38,8 +32,7 @@ pub(super) struct Metrics {
 
 impl Metrics {
     pub(super) fn new(plan: &MountPlan, served: Served, client: Client) -> Metrics {
-        let path = escape::whole(plan.invocation.mountpoint.display()).to_string();
-        let label = format!("mountpoint=\"{}\"", path.replace('\\', r"\\").replace('"', "\\\""));
+        let label = metrics::label("mountpoint", plan.invocation.mountpoint.display());
         Metrics { served, client, label, session: 0.into(), sessions_lost: 0.into() }
     }
 
@@ -49,7 +42,7 @@ impl Metrics {
         self.sessions_lost.fetch_add((before != 0 && before != session).into(), Ordering::Relaxed);
     }
 
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let now = self.served.condition();
         let (held, lost) = self.served.count_locks();
         let sessions_lost = self.sessions_lost.load(Ordering::Relaxed);
@@ -84,38 +77,5 @@ impl Metrics {
 }
 
 fn metric(name: &str, help: &str, labels: &str, value: u64) -> String {
-    let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-    let name = format!("znodefs_mount_{name}");
-    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name}{{{labels}}} {value}\n")
-}
-
-/// The port of the metrics. A mount also works without it: at boot, its address may not exist yet.
-pub(super) struct Port {
-    address: SocketAddr,
-    /// The number of failed binds; `None` once the port is open.
-    failures: Option<u32>,
-}
-
-impl Port {
-    pub(super) fn new(address: SocketAddr) -> Port {
-        Port { address, failures: Some(0) }
-    }
-
-    pub(super) fn is_open(&self) -> bool {
-        self.failures.is_none()
-    }
-
-    /// Starts serving metrics, unless the port is already open. Returns an error message once
-    /// several attempts have failed.
-    pub(super) fn open(&mut self, metrics: &Arc<Metrics>) -> Option<String> {
-        let failures = self.failures.take()?.saturating_add(1);
-        let metrics = metrics.clone();
-        let error = znodefs_server::serve_metrics(self.address, move || metrics.text()).err()?;
-        self.failures = Some(failures);
-        let problem = format!("cannot serve metrics on {}: {error}", self.address);
-        if failures == ATTEMPTS_MAX {
-            tracing::warn!("{problem}");
-        }
-        (failures >= ATTEMPTS_MAX).then_some(problem)
-    }
+    metrics::sample(&format!("znodefs_mount_{name}"), help, labels, value)
 }

@@ -8,23 +8,23 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::task::AbortHandle;
 
 /// Whether a connection is in use, set by its task.
-pub(crate) type InUse = Arc<AtomicBool>;
+pub type InUse = Arc<AtomicBool>;
 
 /// The tasks of new connections, oldest first.
 #[derive(Debug)]
-pub(crate) struct Newcomers {
+pub struct Newcomers {
     tasks: VecDeque<(AbortHandle, InUse)>,
     max: usize,
 }
 
 impl Newcomers {
     /// Allows at most `max` idle connections.
-    pub(crate) fn new(max: usize) -> Newcomers {
+    pub fn new(max: usize) -> Newcomers {
         Newcomers { tasks: VecDeque::new(), max }
     }
 
     /// Adds the task of a connection. If there are too many, aborts the oldest idle one.
-    pub(crate) fn add(&mut self, task: AbortHandle, in_use: InUse) {
+    pub fn add(&mut self, task: AbortHandle, in_use: InUse) {
         self.tasks.push_back((task, in_use));
         if self.tasks.len() > self.max {
             self.tasks.retain(|(task, in_use)| !task.is_finished() && !in_use.load(Relaxed));
