@@ -9,6 +9,7 @@ pub mod disk;
 pub mod entry;
 mod failures;
 pub mod follower;
+mod identity;
 mod plan;
 pub mod session;
 pub mod source;

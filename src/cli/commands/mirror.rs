@@ -13,12 +13,10 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::{getegid, geteuid};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::Instant;
-use znodefs::file_view::permission::{ProvedIdentities, identities};
 use znodefs::path;
-use znodefs::tls::ClientTls;
 
 use crate::cli::arguments::{parse_duration, parse_path};
-use crate::cli::connector::{Connector, Given, close};
+use crate::cli::connector::{Given, close};
 use crate::cli::failure::Failure;
 use crate::cli::mirror::copy::{Change, LocalCopy};
 use crate::cli::mirror::disk::Disk;
@@ -102,7 +100,9 @@ impl MirrorCommand {
         }
         let loaded = given.clone().load()?;
         let connector = loaded.connector();
-        let (top, viewer) = (connector.path_from_root(&self.path), viewer(&connector)?);
+        // An invalid file must fail before DIR is created.
+        connector.options.credentials()?;
+        let (top, viewer) = (connector.path_from_root(&self.path), viewer());
         let mut signals = Signals::catch()?;
         let copy = LocalCopy::open(&self.directory, &top, !self.exec.is_empty())?;
         let (directory, source) = (copy.path.clone(), copy.source.clone());
@@ -192,15 +192,13 @@ impl MirrorCommand {
     }
 }
 
-fn viewer(connector: &Connector<'_>) -> Result<Viewer, Failure> {
-    let identities = identities(connector.options.credentials()?, connector.tls);
-    let subject = connector.tls.and_then(ClientTls::subject);
+fn viewer() -> Viewer {
     // The umask can only be read by setting it. No other thread creates files yet.
     let own_umask = umask(Mode::empty());
     umask(own_umask);
-    Ok(Viewer {
-        identities: ProvedIdentities::new(identities).with_certificate(subject),
+    Viewer {
         umask: own_umask.bits() as u16,
         owner: geteuid().is_root().then(|| (geteuid().as_raw(), getegid().as_raw())),
-    })
+        ..Viewer::default()
+    }
 }

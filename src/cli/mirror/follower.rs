@@ -1,7 +1,7 @@
 //! Drives the mirror: waits for a server, checks its tree, and runs one [`Plan`] after another.
 //!
 //! A new plan is the one answer to all trouble: a lost connection, a failed write, a missing znode,
-//! and servers that do not report changed ACLs.
+//! a new certificate, and servers that do not report changed ACLs.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -42,6 +42,7 @@ pub struct Settings {
     pub top: String,
     pub is_root: bool,
     pub directory: PathBuf,
+    /// Without identities, which the session has.
     pub viewer: Viewer,
     /// Whether to end after the first comparison.
     pub once: bool,
@@ -169,6 +170,11 @@ impl Follower<'_> {
     async fn connect(&mut self) -> Result<Option<String>, Failure> {
         let deadline = self.settings.connect_timeout.take().map(|limit| Instant::now() + limit);
         loop {
+            if self.session.identity.adopt() {
+                self.session.replace_client()?;
+                self.status
+                    .set(&self.session.client, "the host has a new certificate".to_string().into());
+            }
             let left = deadline.map_or(Duration::MAX, |deadline| deadline - Instant::now());
             let Some(outage) = self.session.connect(left.min(OUTAGE_CHECK)).await? else {
                 return Ok(None);
@@ -201,12 +207,16 @@ impl Follower<'_> {
         let (reply, survey) = oneshot::channel();
         self.disk.send(Order::Survey(self.check_tree().await?, reply));
         let entries = survey.await.map_err(thread_ended).flatten().map_err(Stop::Fatal)?;
+        // The client may have connected with a newer certificate, which decides the modes.
+        if self.session.identity.is_outdated() {
+            return Err(Stop::Again);
+        }
         let Settings { top, is_root, viewer, .. } = &self.settings;
         let mut run = Run {
             plan: Plan::new(
                 top,
                 *is_root,
-                viewer.clone(),
+                Viewer { identities: self.session.identity.proved(), ..viewer.clone() },
                 entries,
                 self.session.client.last_zxid(),
             ),
@@ -235,6 +245,7 @@ impl Follower<'_> {
                     self.note_progress(&mut run)?;
                 }
                 () = sleep_until(run.rechecks.front().map(|(time, _)| *time)) => run.recheck(),
+                () = self.session.identity.outdated() => return Err(Stop::Again),
                 () = sleep_until(run.end()) => return Err(Stop::Again),
                 () = sleep_until(stalled_at) => {
                     run.busy_since = None;
@@ -272,9 +283,15 @@ impl Follower<'_> {
         Ok(self.source.insert(Source { path: top.clone(), witnesses }).clone())
     }
 
-    fn handle(&self, run: &mut Run, input: Input) -> Result<(), Stop> {
+    fn handle(&mut self, run: &mut Run, input: Input) -> Result<(), Stop> {
         match input {
             Input::Event(event) => run.event(event),
+            // Nothing is removed because an outdated certificate lacks access.
+            Input::Reply { result: Err(ErrorCode::NoAuth), .. }
+                if self.session.identity.is_outdated() =>
+            {
+                return Err(Stop::Again);
+            }
             Input::Reply { request_id, zxid, result } => {
                 if run.requests.pop_front_if(|id| *id == request_id).is_some() {
                     run.plan.reply(zxid, result)?;

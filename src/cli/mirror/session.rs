@@ -13,6 +13,7 @@ use znodefs::wire::role::ORIGIN_PATH;
 use znodefs::wire::{AddWatchMode, Request, Response, WatchedEvent, WatcherType, filter};
 use znodefs::{Acl, CreateMode, ErrorCode, Permissions, Zxid};
 
+use super::identity::Identity;
 use super::source::Witness;
 use crate::cli::connector::{Connector, Given, without_chroot};
 use crate::cli::failure::Failure;
@@ -39,6 +40,7 @@ pub struct Session {
     given: Given,
     servers: ConnectString,
     options: ClientOptions,
+    pub(super) identity: Identity,
     pub(super) client: Client,
     pub(super) inputs: UnboundedReceiver<Input>,
     /// Whether the client has the recursive watch, which it sets again on each connection.
@@ -82,9 +84,19 @@ impl Session {
             ..connector.client_options()?
         };
         let servers = without_chroot(connector.servers);
+        let identity = Identity::new(connector)?;
         let (client, inputs) = start_client(&servers, &options)?;
         let connected_at = Instant::now();
-        Ok(Session { given, servers, options, client, inputs, has_watch: false, connected_at })
+        Ok(Session {
+            given,
+            servers,
+            options,
+            identity,
+            client,
+            inputs,
+            has_watch: false,
+            connected_at,
+        })
     }
 
     pub fn client(&self) -> &Client {
@@ -129,14 +141,23 @@ impl Session {
         if self.connected_at.elapsed() < self.options.session_timeout {
             return Ok(());
         }
-        let current = self.given.current_servers().map(|servers| without_chroot(&servers));
-        let moved = current.filter(|current| current.servers != self.servers.servers);
+        let has_moved = self.listed_servers().servers != self.servers.servers;
         let has_ended = self.client.state() == SessionState::AuthFailed;
-        if moved.is_some() || has_ended || self.client.last_zxid() > Zxid::ZERO {
-            self.servers = moved.unwrap_or_else(|| self.servers.clone());
-            (self.client, self.inputs) = start_client(&self.servers, &self.options)?;
-            (self.has_watch, self.connected_at) = (false, Instant::now());
+        if has_moved || has_ended || self.client.last_zxid() > Zxid::ZERO {
+            self.replace_client()?;
         }
+        Ok(())
+    }
+
+    fn listed_servers(&self) -> ConnectString {
+        without_chroot(self.given.current_servers().as_ref().unwrap_or(&self.servers))
+    }
+
+    /// Starts a new session, with the servers and the certificate that the host has now.
+    pub(super) fn replace_client(&mut self) -> Result<(), Failure> {
+        self.servers = self.listed_servers();
+        (self.client, self.inputs) = start_client(&self.servers, &self.options)?;
+        (self.has_watch, self.connected_at) = (false, Instant::now());
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use znodefs_tests::{Production, Znoded, wait_until};
 
-use crate::world::{LIMIT, World, spawn, wait_for_text};
+use crate::world::{Events, LIMIT, World, spawn, wait_for_text};
 
 #[test]
 fn a_host_copies_what_it_may_read_and_keeps_the_copy_when_it_is_shut_out() {
@@ -41,6 +41,48 @@ fn a_host_copies_what_it_may_read_and_keeps_the_copy_when_it_is_shut_out() {
     mirror.wait_for_log("as revoked");
     db.sh("znode mirror --once /db other").fails("as revoked");
     assert_eq!(db.sh("cd copy; cat d/plain shared closed/f").ok(), "2\n1\n1\n");
+}
+
+#[test]
+fn a_running_mirror_takes_up_new_groups_and_a_new_role() {
+    let production = Production::start();
+    let [admin, host] = ["admin", "reader"].map(|name| production.host(name));
+    let join = |options: &str| {
+        let root = host.home().parent().unwrap().display();
+        admin.sh(&format!("znode ensemble add prod reader {options}")).ok();
+        admin.sh(&format!("znode ensemble join --root {root} prod/reader.bundle")).ok();
+    };
+    admin
+        .sh("znode access /fleet --read all --write writers; znode access /fleet/web --read web")
+        .ok();
+    admin.sh("for d in db web all; do znode create -p /fleet/$d/f 1; done").ok();
+    // Its certificate is behind two links, so no event tells the second mirror of a new one.
+    host.sh("mkdir a b; ln -s ../b/pem a/pem; ln -s ../a/old b/pem").ok();
+    host.sh("cp $ZNODE_TLS_CA a/ca; cp $ZNODE_TLS_CERT a/old").ok();
+    let _mirrors = ["copy", "unaware --tls-ca a/ca --tls-cert a/pem"].map(|arguments| {
+        spawn(&host.shell(), &format!("exec znode mirror /fleet {arguments}"), host.home())
+    });
+    let [copy, unaware] = ["copy", "unaware"].map(|name| host.home().join(name));
+    [&copy, &unaware].iter().for_each(|copy| wait_for_text(&copy.join("all/f"), "1"));
+    let events = [&copy, &unaware].map(|copy| Events::of(copy, &["db", "all"]));
+
+    join("--group db");
+    host.sh("ln -sf $ZNODE_TLS_CERT b/pem").ok();
+    admin
+        .sh("znode access /fleet/db --read db; znode create /fleet/all/g 1; znode rm /fleet/all/f")
+        .ok();
+    for events in events {
+        assert!(!events.until("-all/f").contains(&"-db/f".into()));
+    }
+    assert_eq!(host.sh("stat -c %a {copy,unaware}/db/f").ok(), "400\n400\n");
+    // No event in the tree follows.
+    join("--group db,web");
+    wait_for_text(&copy.join("web/f"), "1");
+
+    admin.sh("znode ensemble revoke prod reader").ok();
+    join("--write --group web");
+    wait_until("it has left its group", LIMIT, || !copy.join("db").exists());
+    assert_eq!(host.sh("stat -c %a copy/all/g copy/web/f").ok(), "644\n400\n");
 }
 
 #[test]

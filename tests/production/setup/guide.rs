@@ -102,7 +102,14 @@ pub fn follow(machines: &Machines, page: &str) {
 
 #[test]
 fn the_page_on_production_works_as_printed() {
-    let page = read("docs/production.md") + &read("docs/administration.md");
+    // Each host keeps a copy from its first `join` on.
+    // A report would widen the printed list of mounts.
+    let mirror = "setsid -f znode mirror --no-report --timeout 2s / /run/copy &>/run/copy.log";
+    let start = |host| format!("```console\n{host}$ {mirror}\n```\n");
+    let heading = "## Who may do what";
+    let page = read("docs/production.md").replace(heading, &(start("web1") + &start("web2")))
+        + &start("db1")
+        + &read("docs/administration.md");
     let Some(machines) = Machines::boot(&HOSTS) else { return };
     follow(&machines, &page);
     machines.sh("web2", "znode get /secrets/token").fails("not permitted");
@@ -118,6 +125,13 @@ fn the_page_on_production_works_as_printed() {
         machines.sh("web2", "sync -d /mnt/zk; cat /mnt/zk/motd").ok(),
         "hello\nagain\nlast\n"
     );
+    for host in ["web1", "web2", "db1"] {
+        machines.until(host, "grep last /run/copy/motd");
+        let list =
+            r"list() { find $1/{motd,cron,db,services/web,shared} -printf '%m %f %s\n' | sort; }";
+        let compare = "znode mirror --once / /run/new; diff <(list /run/copy) <(list /run/new)";
+        machines.until(host, &format!("{list}; {compare}"));
+    }
 }
 
 #[test]
