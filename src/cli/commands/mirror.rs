@@ -110,7 +110,7 @@ impl MirrorCommand {
         let mut environment = connector.environment();
         environment.push(("ZNODE_MIRROR_DIR", directory.to_string_lossy().into()));
         let mut rerun = Rerun::new(&self.exec, self.debounce, &self.path, environment);
-        if copy.needs_command() && copy.is_complete() {
+        if copy.needs_command() {
             rerun.changes.request_run(Instant::now());
         }
         let status = Status::new(&self.path, copy.is_complete());
@@ -157,10 +157,16 @@ impl MirrorCommand {
         // The number of messages with changes: so far, and when the command last started.
         let (mut received, mut covered) = (0, 0);
         let (mut problems, mut has_failed) = (None, false);
-        while problems.is_none() || !changes.is_empty() || !rerun.is_idle() {
+        loop {
+            // A reload must not see a part of the first copy.
+            rerun.is_paused = !disk.is_complete();
+            if problems.is_some() && changes.is_empty() && rerun.is_idle() {
+                break;
+            }
             tokio::select! {
                 biased;
                 result = &mut following, if problems.is_none() => problems = Some(result?),
+                result = disk.completed(), if rerun.is_paused => result?,
                 event = rerun.next(signals) => match event? {
                     RunEvent::Started => covered = received,
                     RunEvent::Exited { is_success } => {

@@ -48,6 +48,7 @@ pub struct LocalCopy {
     receipts: Receipts,
     failures: Failures,
     is_root: bool,
+    is_complete: bool,
     /// Whether to record that a command must run, and whether that is recorded.
     has_command: bool,
     is_marked_changed: bool,
@@ -88,21 +89,25 @@ impl LocalCopy {
             receipts: Receipts::load(&state),
             failures: Failures::default(),
             is_root: geteuid().is_root(),
+            is_complete: state.has(state::COMPLETE),
             has_command,
             is_marked_changed: state.has(state::CHANGED),
             state,
         })
     }
 
-    /// Returns whether a comparison was ever published.
+    /// Returns whether the copy has ever had all files that its disk accepts.
     pub fn is_complete(&self) -> bool {
-        self.state.has(state::COMPLETE)
+        self.is_complete
     }
 
-    pub fn mark_complete(&mut self) {
-        if !self.is_complete() {
+    /// Records that the copy is complete, unless a file is still to come. A comparison must be
+    /// published.
+    pub fn check_complete(&mut self) {
+        if !self.is_complete && !self.failures.has_temporary() {
             let written = self.state.write(state::COMPLETE, &[]);
             self.check_own(state::COMPLETE, written);
+            self.is_complete = !self.failures.has_temporary();
         }
     }
 

@@ -25,7 +25,8 @@ pub(super) enum Order {
     Survey(Source, oneshot::Sender<Result<Listing, Failure>>),
     Stage(Staging),
     Publish(Vec<Step>),
-    MarkComplete,
+    /// All steps of the comparison were sent.
+    NoteCompared,
     /// The command has succeeded after this many messages with changes.
     NoteSuccess(u64),
 }
@@ -41,6 +42,7 @@ pub(super) struct Progress {
     /// The cost of all orders that are carried out.
     pub done: u64,
     pub problems: Problems,
+    pub is_complete: bool,
 }
 
 pub struct Disk {
@@ -58,9 +60,11 @@ impl Disk {
     /// Starts the thread. The channel has the changes of each publication, if there is a command.
     pub fn start(copy: LocalCopy) -> Result<(Disk, UnboundedReceiver<Vec<Change>>), Failure> {
         let (orders, received) = mpsc::channel();
-        let (report, progress) = watch::channel(Progress::default());
+        let (report, progress) =
+            watch::channel(Progress { is_complete: copy.is_complete(), ..Progress::default() });
         let (changes, changed) = unbounded_channel();
-        let worker = Worker { copy, steps: Vec::new(), changes, publications: 0 };
+        let worker =
+            Worker { copy, steps: Vec::new(), changes, publications: 0, is_compared: false };
         let thread = std::thread::Builder::new().name("disk".into());
         let started = thread.spawn(move || worker.run(&received, &report));
         started.map_err(|error| Failure::failed(format!("cannot start a thread: {error}")))?;
@@ -89,6 +93,15 @@ impl Disk {
         self.send(Order::NoteSuccess(publications));
     }
 
+    pub fn is_complete(&self) -> bool {
+        self.progress.borrow().is_complete
+    }
+
+    /// Waits until the copy is complete.
+    pub async fn completed(&self) -> Result<(), Failure> {
+        self.progress.clone().wait_for(|it| it.is_complete).await.map(drop).map_err(thread_ended)
+    }
+
     /// Waits until all orders so far are carried out.
     pub async fn finish(&self) -> Result<(), Failure> {
         let (sent, mut progress) = (self.sent.get(), self.progress.clone());
@@ -102,6 +115,7 @@ struct Worker {
     steps: Vec<Step>,
     changes: UnboundedSender<Vec<Change>>,
     publications: u64,
+    is_compared: bool,
 }
 
 impl Worker {
@@ -117,7 +131,14 @@ impl Worker {
                 }
             }
             self.publish();
-            report.send_replace(Progress { done, problems: self.copy.problems() });
+            if self.is_compared {
+                self.copy.check_complete();
+            }
+            report.send_replace(Progress {
+                done,
+                problems: self.copy.problems(),
+                is_complete: self.copy.is_complete(),
+            });
         }
     }
 
@@ -130,13 +151,11 @@ impl Worker {
             Order::Publish(steps) => self.steps.extend(steps),
             Order::Survey(source, reply) => {
                 self.publish();
+                self.is_compared = false;
                 // The follower may have lost its connection meanwhile.
                 let _ = reply.send(self.copy.survey(source));
             }
-            Order::MarkComplete => {
-                self.publish();
-                self.copy.mark_complete();
-            }
+            Order::NoteCompared => self.is_compared = true,
             Order::NoteSuccess(publications) if publications == self.publications => {
                 self.copy.note_command_succeeded();
             }

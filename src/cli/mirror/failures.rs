@@ -40,6 +40,13 @@ impl From<String> for Problems {
 }
 
 impl Reason {
+    /// Returns whether an entry is missing or old only for now. A name that the disk refuses would
+    /// never arrive.
+    fn is_temporary(&self) -> bool {
+        use Errno::{EDQUOT, EIO, EMFILE, ENFILE, ENOMEM, ENOSPC, EROFS};
+        matches!(self, Reason::Write(ENOSPC | EDQUOT | EIO | EROFS | EMFILE | ENFILE | ENOMEM))
+    }
+
     fn error(&self) -> Option<Errno> {
         match self {
             Reason::Write(error) | Reason::Removal(error) => Some(*error),
@@ -81,6 +88,10 @@ impl Failures {
     pub fn add(&mut self, path: Arc<Path>, reason: Reason, old_target: Option<Box<Path>>) {
         self.old_links.extend(old_target.map(|target| (path.clone(), target)));
         self.reasons.insert(path, reason);
+    }
+
+    pub fn has_temporary(&self) -> bool {
+        self.reasons.values().any(Reason::is_temporary)
     }
 
     /// Returns a line for each of the first failures, with paths below `directory`.

@@ -315,7 +315,7 @@ impl Follower<'_> {
             self.disk.send(Order::Publish(steps));
         }
         if run.published_at.is_none() && run.plan.is_compared() {
-            run.published_at = Some(self.disk.send(Order::MarkComplete));
+            run.published_at = Some(self.disk.send(Order::NoteCompared));
         }
         if self.disk.backlog() > 0 {
             run.busy_since.get_or_insert_with(Instant::now);
@@ -343,7 +343,9 @@ impl Follower<'_> {
         run.compared.get_or_insert((now, now - run.started));
         run.failing_since = problems.summary.is_some().then(|| run.failing_since.unwrap_or(now));
         self.status.set(&self.session.client, problems);
-        self.status.note_complete();
+        if self.disk.is_complete() {
+            self.status.note_complete();
+        }
         Ok(())
     }
 }

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use tokio::time::Instant;
 
 use super::child::{ChildCommand, CommandLine};
 use super::signals::Signals;
@@ -19,6 +20,8 @@ pub struct Rerun<'a> {
     environment: Vec<(&'static str, String)>,
     /// The changes for the next run.
     pub changes: ChangeBatch,
+    /// Whether changes are only collected.
+    pub is_paused: bool,
     child: Option<ChildCommand>,
 }
 
@@ -39,12 +42,24 @@ impl<'a> Rerun<'a> {
         mut environment: Vec<(&'static str, String)>,
     ) -> Rerun<'a> {
         environment.push(("ZNODE_WATCH_PATH", path.into()));
-        Rerun { command, debounce, path, environment, changes: ChangeBatch::default(), child: None }
+        Rerun {
+            command,
+            debounce,
+            path,
+            environment,
+            changes: ChangeBatch::default(),
+            is_paused: false,
+            child: None,
+        }
     }
 
     /// Returns whether no run is in progress or due.
     pub fn is_idle(&self) -> bool {
-        self.child.is_none() && self.changes.due(self.debounce).is_none()
+        self.child.is_none() && self.due().is_none()
+    }
+
+    fn due(&self) -> Option<Instant> {
+        self.changes.due(self.debounce).filter(|_| !self.is_paused)
     }
 
     /// Waits for the running command to exit or, if none is running, starts the next run when it is
@@ -52,7 +67,7 @@ impl<'a> Rerun<'a> {
     pub async fn next(&mut self, signals: &mut Signals) -> Result<RunEvent, Failure> {
         let Some(child) = &mut self.child else {
             return tokio::select! {
-                () = sleep_until(self.changes.due(self.debounce)) => self.start(),
+                () = sleep_until(self.due()) => self.start(),
                 signal = signals.next_terminating() => Ok(RunEvent::Terminated(signal)),
             };
         };

@@ -1,11 +1,8 @@
 //! Mirrors in a closed ensemble, as an ordinary user, and as a service.
 
-use std::os::unix::net::UnixDatagram;
-use std::time::Duration;
-
 use znodefs_tests::{Production, Znoded, wait_until};
 
-use crate::world::{Events, LIMIT, World, spawn, wait_for_text};
+use crate::world::{Events, LIMIT, Service, World, spawn, wait_for_text};
 
 #[test]
 fn a_host_copies_what_it_may_read_and_keeps_the_copy_when_it_is_shut_out() {
@@ -104,19 +101,8 @@ fn a_service_is_ready_after_its_first_copy_and_then_without_a_server() {
     let server = Znoded::start();
     let world = World::of(&server);
     world.write("echo one > f");
-    let path = world.directory.join("notify");
-    let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-    let until = |part: &str| {
-        let (mut text, mut buffer) = (String::new(), [0; 1024]);
-        while !text.contains(part) {
-            let length = socket.recv(&mut buffer).expect(part);
-            text += &String::from_utf8_lossy(&buffer[..length]);
-        }
-        text
-    };
-    let shell = world.shell().variable("NOTIFY_SOCKET", path.display());
-    let start = || spawn(&shell, "exec znode mirror /app copy", &world.directory);
+    let service = Service::of(&world);
+    let (start, until) = (|| service.start(""), |part| service.until(part));
     world.proxy.cut();
     let mut mirror = start();
     assert!(!until("STATUS=behind: no server").contains("READY"));

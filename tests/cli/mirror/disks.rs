@@ -4,7 +4,7 @@ use std::fs;
 
 use znodefs_tests::{Feature, SmallDisk, Znoded, wait_until};
 
-use crate::world::{LIMIT, World, wait_for_text};
+use crate::world::{LIMIT, Service, World, wait_for_text};
 
 #[test]
 fn a_full_disk_keeps_the_old_files_and_the_old_release() {
@@ -13,9 +13,7 @@ fn a_full_disk_keeps_the_old_files_and_the_old_release() {
     }
     let server = Znoded::start();
     let mut world = World::of(&server);
-    let disk = SmallDisk::mount(&world.directory.join("disk"), 1);
-    world.sh("ln -s disk/copy copy; mkdir disk/copy").ok();
-    world.copy = world.directory.join("disk/copy");
+    let disk = world.use_disk(|path| SmallDisk::mount(path, 1));
     world.write("mkdir v1; echo old | tee f v1/f; ln -s v1 current; touch key");
     let mirror = world.mirror("");
     disk.fill();
@@ -32,6 +30,33 @@ fn a_full_disk_keeps_the_old_files_and_the_old_release() {
 }
 
 #[test]
+fn a_first_copy_without_room_is_not_ready_and_runs_no_command() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let mut world = World::of(&server);
+    let _disk = world.use_disk(|path| SmallDisk::mount(path, 1));
+    world.sh("head --bytes=900000 /dev/zero > disk/other").ok();
+    // The disk never accepts the last name.
+    world.write("echo 1 > allow.conf; seq 50000 > deny.conf; touch .znode-mirror");
+    let service = Service::of(&world);
+    let start = || service.start("--debounce 1ms --exec sh -c 'ls copy/ >> runs'");
+    let mut mirror = start();
+    let mut sent = service.until("cannot update all files");
+    world.catch_up();
+    mirror.kill();
+    let _mirror = start();
+    sent += &service.until("cannot update all files");
+    assert!(!sent.contains("READY"), "{sent}");
+    world.sh("rm disk/other").ok();
+    service.until("READY=1");
+    assert!(world.copy.join("deny.conf").exists());
+    let has_run = || world.sh("cat runs").stdout.starts_with("allow.conf\ncount\ndeny.conf\n");
+    wait_until("the command sees all files", LIMIT, has_run);
+}
+
+#[test]
 #[ignore = "waits half a minute"]
 fn a_disk_that_hangs_is_reported() {
     if !Feature::FrozenDisks.is_available() {
@@ -39,9 +64,7 @@ fn a_disk_that_hangs_is_reported() {
     }
     let server = Znoded::start();
     let mut world = World::of(&server);
-    let disk = SmallDisk::freezable(&world.directory.join("disk"), 16);
-    world.sh("ln -s disk/copy copy; mkdir disk/copy").ok();
-    world.copy = world.directory.join("disk/copy");
+    let disk = world.use_disk(|path| SmallDisk::freezable(path, 16));
     let mirror = world.mirror("");
     world.catch_up();
     let frozen = disk.freeze();

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use notify::event::{ModifyKind, RenameMode};
 use notify::{EventKind, RecursiveMode, Watcher};
-use znodefs_tests::{Directory, Mount, Process, Proxy, Ran, Server, Shell, binary, wait_for};
+use znodefs_tests::{
+    Directory, Mount, Process, Proxy, Ran, Server, Shell, SmallDisk, binary, wait_for,
+};
 
 pub const LIMIT: Duration = Duration::from_secs(30);
 
@@ -82,6 +85,14 @@ impl World {
         World { mount, proxy, directory, copy }
     }
 
+    /// Puts the copy on the disk that `mount` creates at a path.
+    pub fn use_disk(&mut self, mount: impl FnOnce(&Path) -> SmallDisk) -> SmallDisk {
+        let disk = mount(&self.directory.join("disk"));
+        self.sh("ln -s disk/copy copy; mkdir disk/copy").ok();
+        self.copy = self.directory.join("disk/copy");
+        disk
+    }
+
     /// Runs a script in `/app` on the mount.
     #[track_caller]
     pub fn write(&self, script: &str) -> String {
@@ -125,6 +136,36 @@ impl World {
         let count =
             self.write("n=$(( $(cat count 2>/dev/null || echo 0) + 1 )); echo $n | tee count");
         wait_for_text(&self.copy.join("count"), &count);
+    }
+}
+
+/// Stands for the service manager of a mirror.
+pub struct Service<'a> {
+    world: &'a World,
+    socket: UnixDatagram,
+}
+
+impl Service<'_> {
+    pub fn of(world: &World) -> Service<'_> {
+        let socket = UnixDatagram::bind(world.directory.join("notify")).unwrap();
+        socket.set_read_timeout(Some(LIMIT)).unwrap();
+        Service { world, socket }
+    }
+
+    pub fn start(&self, options: &str) -> Process {
+        let script = format!("NOTIFY_SOCKET=$PWD/notify exec znode mirror /app copy {options}");
+        spawn(&self.world.shell(), &script, &self.world.directory)
+    }
+
+    /// Returns the notifications up to the one that contains `part`.
+    #[track_caller]
+    pub fn until(&self, part: &str) -> String {
+        let (mut text, mut buffer) = (String::new(), [0; 1024]);
+        while !text.contains(part) {
+            let Ok(length) = self.socket.recv(&mut buffer) else { panic!("no {part} in {text}") };
+            text += &String::from_utf8_lossy(&buffer[..length]);
+        }
+        text
     }
 }
 

@@ -20,7 +20,7 @@ pub const NAME: &str = ".znode-mirror";
 
 /// The [`Source`](crate::cli::mirror::source::Source).
 pub const SOURCE: &str = "source";
-/// Exists once the first comparison is published.
+/// Exists once the copy has had all its files.
 pub const COMPLETE: &str = "complete";
 /// Exists from a change until the command of `--exec` has succeeded after it.
 pub const CHANGED: &str = "changed";
