@@ -6,7 +6,7 @@ mod staging;
 mod state;
 mod subtree;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Read;
@@ -219,7 +219,8 @@ impl LocalCopy {
         });
         self.staging.sync(steps.iter().filter_map(Step::staged));
         let (mut changes, mut directories) = (Vec::new(), BTreeSet::new());
-        for step in steps {
+        let mut steps = VecDeque::from(steps);
+        while let Some(step) = steps.pop_front() {
             match self.take(&step) {
                 Ok(None) => {}
                 Ok(Some(kind)) => {
@@ -237,6 +238,9 @@ impl LocalCopy {
                     let old_target = self.target_of(&step.path);
                     self.failures.add(step.path, reason, old_target);
                 }
+            }
+            if steps.is_empty() {
+                steps.extend(self.failures.take_retries());
             }
         }
         let synced = match directories.len() > SINGLE_SYNCS_MAX {
@@ -261,6 +265,10 @@ impl LocalCopy {
         let is_too_long = step.path.as_os_str().len() >= libc::PATH_MAX as usize;
         match step.action {
             Action::Remove => self.remove(&step.path).map_err(Reason::Removal),
+            Action::Skip(number) => {
+                self.staging.discard_number(number);
+                Err(Reason::Skipped)
+            }
             _ if is_too_long => Err(Reason::Write(Errno::ENAMETOOLONG)),
             Action::Directory(attributes) => {
                 self.put_directory(&step.path, attributes).map_err(Reason::Write)

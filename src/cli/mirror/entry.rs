@@ -82,6 +82,9 @@ pub enum Action {
     /// Creates a directory, or sets its attributes.
     Directory(Attributes),
     Remove,
+    /// Discards the staged link with this number, since its target may be incomplete. Another step
+    /// for its path follows.
+    Skip(u64),
 }
 
 /// What decides modes and owners besides the ACL.

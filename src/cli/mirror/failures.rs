@@ -23,6 +23,8 @@ pub enum Reason {
     Incomplete(Arc<Path>),
     /// A removal waits for this link.
     Linked(Arc<Path>),
+    /// The target of a link was deleted before the mirror had fetched it.
+    Skipped,
 }
 
 /// Why a copy is behind; empty if it is up to date.
@@ -31,11 +33,13 @@ pub struct Problems {
     pub lines: Vec<String>,
     /// The same without the names of files, since all hosts can read it.
     pub summary: Option<String>,
+    /// Whether a link is old only because the tree has changed too fast.
+    pub has_skipped: bool,
 }
 
 impl From<String> for Problems {
     fn from(problem: String) -> Problems {
-        Problems { lines: vec![problem.clone()], summary: Some(problem) }
+        Problems { lines: vec![problem.clone()], summary: Some(problem), has_skipped: false }
     }
 }
 
@@ -44,13 +48,17 @@ impl Reason {
     /// never arrive.
     fn is_temporary(&self) -> bool {
         use Errno::{EDQUOT, EIO, EMFILE, ENFILE, ENOMEM, ENOSPC, EROFS};
-        matches!(self, Reason::Write(ENOSPC | EDQUOT | EIO | EROFS | EMFILE | ENFILE | ENOMEM))
+        matches!(
+            self,
+            Reason::Skipped
+                | Reason::Write(ENOSPC | EDQUOT | EIO | EROFS | EMFILE | ENFILE | ENOMEM)
+        )
     }
 
     fn error(&self) -> Option<Errno> {
         match self {
             Reason::Write(error) | Reason::Removal(error) => Some(*error),
-            Reason::Incomplete(_) | Reason::Linked(_) => None,
+            _ => None,
         }
     }
 }
@@ -60,21 +68,24 @@ pub struct Failures {
     reasons: BTreeMap<Arc<Path>, Reason>,
     /// The old links that could not be replaced, with their targets.
     old_links: BTreeMap<Arc<Path>, Box<Path>>,
+    /// Whether removals may no longer have to wait for one of them.
+    has_moved_link: bool,
 }
 
 impl Failures {
     /// Forgets the earlier failure of a step's path, and returns why the step must wait.
     pub fn begin(&mut self, step: &Step) -> Result<(), Reason> {
         self.reasons.remove(&step.path);
-        self.old_links.remove(&step.path);
+        self.has_moved_link |= self.old_links.remove(&step.path).is_some();
         let obstacle = match &step.action {
             Action::Install { target: Some(target), .. } => {
-                let later =
-                    self.reasons.range::<Path, _>((Bound::Included(&**target), Bound::Unbounded));
-                later
-                    .take_while(|(path, _)| path.starts_with(target))
-                    .find(|(_, reason)| matches!(reason, Reason::Write(_) | Reason::Incomplete(_)))
-                    .map(|(path, _)| Reason::Incomplete(path.clone()))
+                self.within(target).find_map(|(path, reason)| match reason {
+                    Reason::Write(_) | Reason::Incomplete(_) => {
+                        Some(Reason::Incomplete(path.clone()))
+                    }
+                    Reason::Skipped => Some(Reason::Skipped),
+                    _ => None,
+                })
             }
             Action::Remove => (self.old_links.iter())
                 .find(|(_, target)| step.path.starts_with(target) || target.starts_with(&step.path))
@@ -82,6 +93,24 @@ impl Failures {
             _ => None,
         };
         obstacle.map_or(Ok(()), Err)
+    }
+
+    /// Returns the failures at and below a path.
+    fn within(&self, top: &Path) -> impl Iterator<Item = (&Arc<Path>, &Reason)> {
+        let later = self.reasons.range::<Path, _>((Bound::Included(top), Bound::Unbounded));
+        later.take_while(move |(path, _)| path.starts_with(top))
+    }
+
+    /// Returns the removals to try again because a link has moved, children first.
+    pub fn take_retries(&mut self) -> Vec<Step> {
+        if !std::mem::take(&mut self.has_moved_link) {
+            return Vec::new();
+        }
+        let is_free = |reason: &Reason| matches!(reason, Reason::Linked(link) if !self.old_links.contains_key(link));
+        let paths = self.reasons.iter().rev().filter(|(_, reason)| is_free(reason));
+        paths
+            .map(|(path, _)| Step { path: path.clone(), action: Action::Remove, zxid: None })
+            .collect()
     }
 
     /// Records a failure. `old_target` is that of the link that stays at the path, if any.
@@ -102,6 +131,7 @@ impl Failures {
             Reason::Removal(error) => format!("cannot remove '{}': {}", shown(path), error.desc()),
             Reason::Incomplete(other) => format!("'{}' waits for '{}'", shown(path), shown(other)),
             Reason::Linked(link) => format!("'{}' stays for '{}'", shown(path), shown(link)),
+            Reason::Skipped => format!("'{}' waits for a complete target", shown(path)),
         };
         let causes = self.reasons.iter().filter(|(_, reason)| reason.error().is_some());
         let others = self.reasons.iter().filter(|(_, reason)| reason.error().is_none());
@@ -112,6 +142,7 @@ impl Failures {
         let cause = self.reasons.values().find_map(Reason::error);
         let cause = cause.map(|error| format!(": {}", error.desc())).unwrap_or_default();
         let summary = (!lines.is_empty()).then(|| format!("cannot update all files{cause}"));
-        Problems { lines, summary }
+        let has_skipped = self.reasons.values().any(|reason| *reason == Reason::Skipped);
+        Problems { lines, summary, has_skipped }
     }
 }

@@ -337,7 +337,11 @@ impl Follower<'_> {
             return Ok(());
         }
         if self.settings.once {
-            return Err(Stop::Done(problems.lines));
+            return Err(if problems.has_skipped {
+                Stop::Again
+            } else {
+                Stop::Done(problems.lines)
+            });
         }
         let now = Instant::now();
         run.compared.get_or_insert((now, now - run.started));

@@ -4,6 +4,7 @@
 //! A plan lasts for one connection. It begins by *comparing* every znode with the copy, and then
 //! examines only the znodes that events name. [`schedule`] puts its steps in order.
 
+mod links;
 mod schedule;
 #[cfg(test)]
 mod tests;
@@ -186,7 +187,12 @@ impl Plan {
         {
             self.examine(parent, since);
         }
-        if event.event_type != HIDDEN_CHILD && self.local_path(&event.path).is_some() {
+        if event.event_type != HIDDEN_CHILD
+            && let Some(local) = self.local_path(&event.path)
+        {
+            let is_write =
+                matches!(event.event_type, EventType::NodeCreated | EventType::NodeDataChanged);
+            self.schedule.links.event(&local, !is_write);
             self.examine(&event.path, since);
         }
     }

@@ -1,13 +1,14 @@
 //! The order in which changes arrive.
 
 use std::fs;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use znodefs_tests::deadline::pause;
-use znodefs_tests::{DebianZooKeeper, Server, WireClient, Znoded};
+use znodefs_tests::{DebianZooKeeper, Server, WireClient, Znoded, wait_until};
 
-use crate::world::{Events, World, wait_for_text};
+use crate::world::{Events, LIMIT, OWN, World, wait_for_text};
 
 #[test]
 fn changes_of_an_outage_arrive_in_the_order_of_their_writes_and_deletions_last() {
@@ -61,6 +62,44 @@ fn releases_are_whole(server: &dyn Server) {
         assert!(!reader.is_finished());
     });
     world.wait_until_equal();
+}
+
+/// Publishes release `$n` with six files, and removes the others.
+pub const RELEASE: &str = "mkdir -p v$n/deep; echo $n | tee v$n/{1,2,3} v$n/deep/{4,5,6}
+    ln -s v$n next; mv -T next current; for v in v*; do [ $v = v$n ] || rm -r $v; done";
+
+/// Checks that a link leads to all files of a [`RELEASE`], unless it moves meanwhile.
+pub fn check_release(link: &Path) {
+    let Ok(release) = fs::read_link(link) else { return };
+    let files = ["1", "2", "3", "deep/4", "deep/5", "deep/6"];
+    let missing = files.iter().find(|file| !link.join(file).exists());
+    assert!(
+        missing.is_none() || fs::read_link(link).unwrap() != release,
+        "{release:?} lacks {missing:?}"
+    );
+}
+
+#[test]
+fn a_release_that_is_removed_during_a_comparison_gets_no_link() {
+    let server = Znoded::start();
+    let world = World::of(&server);
+    world.proxy.delay(Duration::from_millis(100));
+    for n in [1, 3] {
+        world.write(&format!("n={n}; {RELEASE}"));
+        let mut once = world.start("--once");
+        let staged = || fs::read_dir(world.copy.join(OWN).join("staging")).into_iter().flatten();
+        let has_link = || staged().flatten().any(|it| it.path().is_symlink());
+        wait_until("it has fetched the link", LIMIT, || has_link() || once.exit_status().is_some());
+        world.proxy.fall_silent();
+        world.write(&format!("n={}; {RELEASE}", n + 10));
+        world.proxy.speak();
+        while once.exit_status().is_none() {
+            check_release(&world.copy.join("current"));
+            pause(Duration::from_micros(100));
+        }
+        assert!(once.exit_status().unwrap().success(), "{}", once.log_text());
+        assert!(world.copy.join("current/deep/6").exists());
+    }
 }
 
 /// Ends other threads, also if this one panics.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use znodefs::Zxid;
 
+use super::links::HeldLinks;
 use crate::cli::mirror::entry::{Action, Step};
 
 /// A place in the order. Within one transaction, links follow files.
@@ -38,6 +39,7 @@ pub(super) struct Schedule {
     /// The number of unfinished fetches for each `since`.
     fetches: BTreeMap<Zxid, usize>,
     held: Vec<(Timing, Step)>,
+    pub links: HeldLinks,
     /// The paths to remove, each with a transaction at which its znode was gone.
     removals: BTreeMap<Arc<Path>, Zxid>,
 }
@@ -59,6 +61,7 @@ impl Schedule {
     }
 
     pub(super) fn add(&mut self, step: Step, timing: Timing) {
+        self.links.add(&step);
         self.held.push((timing, step));
     }
 
@@ -98,7 +101,8 @@ impl Schedule {
         let due = self.held.partition_point(|(timing, _)| is_due(timing));
         let later = self.held.split_off(due);
         let due = std::mem::replace(&mut self.held, later);
-        let mut steps: Vec<Step> = due.into_iter().map(|(_, step)| step).collect();
+        let mut steps: Vec<Step> =
+            due.into_iter().map(|(_, step)| self.links.release(step)).collect();
 
         let oldest = self.oldest_change();
         let is_due = |_: &_, zxid: &mut Zxid| oldest.is_none_or(|oldest| *zxid < oldest);

@@ -3,6 +3,7 @@
 use znodefs::wire::KeeperState;
 
 use super::*;
+use crate::cli::mirror::failures::{Failures, Reason};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -24,6 +25,9 @@ struct Rig {
     requests: VecDeque<(znodefs::OpCode, String)>,
     staged: HashMap<u64, (FileKind, Bytes)>,
     copy: Files,
+    failures: Failures,
+    /// Checks the copy after each step.
+    invariant: fn(&Files),
     /// Each published path, with a sign for its action.
     log: Vec<String>,
 }
@@ -39,6 +43,8 @@ impl Rig {
             requests: VecDeque::new(),
             staged: HashMap::new(),
             copy: Files::new(),
+            failures: Failures::default(),
+            invariant: |_| {},
             log: Vec::new(),
         };
         rig.settle();
@@ -101,8 +107,31 @@ impl Rig {
         for Staging { number, attributes, data } in self.plan.take_staging() {
             self.staged.insert(number, (attributes.kind, data));
         }
-        self.plan.take_steps().into_iter().for_each(|step| self.publish(step));
+        self.plan.take_steps().into_iter().for_each(|step| self.take(step));
+        self.failures.take_retries().into_iter().for_each(|step| self.take(step));
         true
+    }
+
+    fn take(&mut self, step: Step) {
+        let skipped = matches!(step.action, Action::Skip(_)).then_some(Reason::Skipped);
+        let Some(reason) = self.failures.begin(&step).err().or(skipped) else {
+            self.publish(step);
+            return (self.invariant)(&self.copy);
+        };
+        let old = self.copy.get(&*step.path).filter(|(kind, _)| *kind == FileKind::Link);
+        let old_target = old.and_then(|(_, text)| link_target(&step.path, text));
+        self.failures.add(step.path, reason, old_target);
+    }
+
+    /// Begins a new plan, without receipts.
+    fn reconnect(&mut self) {
+        let entry = |kind| Entry {
+            attributes: Viewer::default().attributes(kind, &Acl::open()),
+            version: None,
+        };
+        let copy = self.copy.iter().map(|(path, (kind, _))| (path.as_path().into(), entry(*kind)));
+        self.plan = Plan::new("/t", false, Viewer::default(), copy.collect(), Zxid(self.zxid));
+        (self.requests, self.failures) = Default::default();
     }
 
     fn publish(&mut self, Step { path, action, .. }: Step) {
@@ -111,7 +140,7 @@ impl Rig {
             Action::Directory(_) if is_directory(&*path) => return,
             Action::Directory(_) => Some((FileKind::Directory, Bytes::new())),
             Action::Install { number, .. } => self.staged.remove(&number),
-            Action::Remove => None,
+            _ => None,
         };
         assert!(
             new.is_none() || path.parent().is_none_or(is_directory),
@@ -210,6 +239,36 @@ fn random_writes_between_replies_end_in_an_equal_copy() {
                 3 | 4 => rig.write(&znode, Some(&step.to_string())),
                 5 | 6 => rig.delete(&znode),
                 _ => drop(rig.answer()),
+            }
+        }
+        rig.settle();
+        assert_eq!(rig.copy, rig.expected(), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_link_leads_to_a_whole_release_although_old_ones_are_removed_at_once() {
+    for seed in 0..300 {
+        let (mut random, mut rig) = (fastrand::Rng::with_seed(seed), Rig::new(seed % 2 == 0));
+        rig.invariant = |copy| {
+            let Some((_, text)) = copy.get(Path::new("current")) else { return };
+            let release = Path::new(str::from_utf8(text).unwrap());
+            assert!(NAMES.iter().all(|it| copy.contains_key(&release.join(it))), "{copy:?}");
+        };
+        let mut lag = |rig: &mut Rig| match random.u8(..30) {
+            0 => rig.reconnect(),
+            _ => (0..random.u64(..2 + seed % 11)).for_each(|_| _ = rig.answer()),
+        };
+        for release in 1..12 {
+            rig.write(&format!("/t/v{release}"), None);
+            for name in NAMES {
+                rig.write(&format!("/t/v{release}/{name}"), Some("x"));
+            }
+            lag(&mut rig);
+            rig.write("/t/current", Some(&format!(">v{release}")));
+            for below in ["/a", "/c", ""] {
+                lag(&mut rig);
+                rig.delete(&format!("/t/v{}{below}", release - 1));
             }
         }
         rig.settle();

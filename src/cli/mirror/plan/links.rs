@@ -1,0 +1,59 @@
+//! Finds the fetched links that must not be published. No I/O.
+//!
+//! The mirror reads `current -> v2`. While it fetches `v2`, a writer points `current` at `v3` and
+//! runs `rm -r v2`. The link would now lead to a part of `v2`, which it never did in the tree. The
+//! events of both changes precede the first reply that misses a file, and the link waits for that.
+
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::cli::mirror::entry::{Action, Step};
+
+/// The links whose steps are held, by the numbers under which they are staged.
+#[derive(Default)]
+pub(super) struct HeldLinks {
+    /// Those that the tree still has, by path, with their targets.
+    current: HashMap<Arc<Path>, (u64, Box<Path>)>,
+    /// Those that have changed since, by target.
+    outdated: HashMap<Box<Path>, HashSet<u64>>,
+    /// The outdated ones whose target has then lost a znode.
+    broken: HashSet<u64>,
+}
+
+impl HeldLinks {
+    pub(super) fn add(&mut self, step: &Step) {
+        if let Action::Install { number, target: Some(target), .. } = &step.action {
+            self.current.insert(step.path.clone(), (*number, target.clone()));
+        }
+    }
+
+    /// Handles an event. After one that `is_loss`, the znode may be gone or unreadable.
+    pub(super) fn event(&mut self, path: &Path, is_loss: bool) {
+        if is_loss && !self.outdated.is_empty() {
+            self.broken
+                .extend(path.ancestors().filter_map(|it| self.outdated.remove(it)).flatten());
+        }
+        if let Some((number, target)) = self.current.remove(path) {
+            self.outdated.entry(target).or_default().insert(number);
+        }
+    }
+
+    /// Returns the step to publish for one that is due.
+    pub(super) fn release(&mut self, step: Step) -> Step {
+        let Action::Install { number, target: Some(ref target), .. } = step.action else {
+            return step;
+        };
+        if self.current.get(&step.path).is_some_and(|(held, _)| *held == number) {
+            self.current.remove(&step.path);
+        }
+        if self.outdated.get_mut(target).is_some_and(|it| it.remove(&number) && it.is_empty()) {
+            self.outdated.remove(target);
+        }
+        if self.broken.remove(&number) {
+            Step { action: Action::Skip(number), ..step }
+        } else {
+            step
+        }
+    }
+}
