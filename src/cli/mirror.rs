@@ -14,3 +14,4 @@ mod plan;
 pub mod session;
 pub mod source;
 pub mod status;
+mod unwritten;

@@ -22,6 +22,7 @@ const PURE: &[&str] = &[
     "src/cli/mirror/failures.rs",
     "src/cli/mirror/plan",
     "src/cli/mirror/plan.rs",
+    "src/cli/mirror/unwritten.rs",
     "src/cli/supervise/lease.rs",
     "src/cli/watch/watched_tree.rs",
     "src/client/session",

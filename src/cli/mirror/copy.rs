@@ -2,6 +2,7 @@
 //! arrives by a rename. All calls block.
 
 mod receipts;
+mod renames;
 mod staging;
 mod state;
 mod subtree;
@@ -22,9 +23,10 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{fsync, geteuid, syncfs};
 use znodefs::file_view::FileKind;
 
-use super::entry::{Action, Attributes, Entry, Listing, Step, Version, link_target};
+use super::entry::{Action, Attributes, Entry, Listing, Loss, Step, Version, link_target};
 use super::failures::{Failures, Problems, Reason};
 use super::source::Source;
+use super::unwritten::Unwritten;
 use crate::cli::failure::Failure;
 use crate::cli::watch::watched_tree::ChangeKind;
 use receipts::Receipts;
@@ -47,6 +49,7 @@ pub struct LocalCopy {
     staging: StagingArea,
     receipts: Receipts,
     failures: Failures,
+    unwritten: Unwritten,
     is_root: bool,
     is_complete: bool,
     /// Whether to record that a command must run, and whether that is recorded.
@@ -88,6 +91,7 @@ impl LocalCopy {
             staging: StagingArea::open(&state).map_err(failed)?,
             receipts: Receipts::load(&state),
             failures: Failures::default(),
+            unwritten: Unwritten::default(),
             is_root: geteuid().is_root(),
             is_complete: state.has(state::COMPLETE),
             has_command,
@@ -148,6 +152,7 @@ impl LocalCopy {
             return Err(Failure::failed(format!("the mirror '{path}' was removed or moved")));
         }
         self.failures = Failures::default();
+        self.unwritten.reset();
         let cleared = self.staging.clear();
         self.check_own(state::STAGING, cleared);
         if self.source.as_ref() != Some(&source) {
@@ -219,24 +224,24 @@ impl LocalCopy {
         });
         self.staging.sync(steps.iter().filter_map(Step::staged));
         let (mut changes, mut directories) = (Vec::new(), BTreeSet::new());
+        let has_command = self.has_command;
+        let mut note = |(kind, step): Change| {
+            if directories.len() <= SINGLE_SYNCS_MAX {
+                directories.extend(step.path.parent().map(Path::to_owned));
+                let is_directory = matches!(step.action, Action::Directory(_));
+                directories.extend(is_directory.then(|| step.path.to_path_buf()));
+            }
+            changes.extend(has_command.then_some((kind, step)));
+        };
         let mut steps = VecDeque::from(steps);
         while let Some(step) = steps.pop_front() {
-            match self.take(&step) {
+            match self.take(&step, &mut note) {
                 Ok(None) => {}
-                Ok(Some(kind)) => {
-                    if directories.len() <= SINGLE_SYNCS_MAX {
-                        directories.extend(step.path.parent().map(Path::to_owned));
-                        let is_directory = matches!(step.action, Action::Directory(_));
-                        directories.extend(is_directory.then(|| step.path.to_path_buf()));
-                    }
-                    changes.extend(self.has_command.then_some((kind, step)));
-                }
+                Ok(Some(kind)) => note((kind, step)),
                 Err(reason) => {
-                    if let Some(number) = step.staged() {
-                        self.staging.discard_number(number);
-                    }
                     let old_target = self.target_of(&step.path);
-                    self.failures.add(step.path, reason, old_target);
+                    self.failures.add(step.path.clone(), reason, old_target);
+                    self.note_unwritten(step);
                 }
             }
             if steps.is_empty() {
@@ -260,11 +265,23 @@ impl LocalCopy {
         link_target(link, readlinkat(&place.directory, place.name).ok()?.as_bytes())
     }
 
-    fn take(&mut self, step: &Step) -> Result<Option<ChangeKind>, Reason> {
+    /// Takes one step. `note` gets a change that it makes at another path.
+    fn take(
+        &mut self,
+        step: &Step,
+        note: impl FnOnce(Change),
+    ) -> Result<Option<ChangeKind>, Reason> {
+        let new_name = self.unwritten.forget(&step.path);
         self.failures.begin(step)?;
+        if let Action::Remove(Loss::Deleted(zxid)) = step.action
+            && let Some(arrival) = self.move_or_hold(&step.path, zxid, new_name.as_deref())?
+        {
+            note(arrival);
+            return Ok(Some(ChangeKind::Deleted));
+        }
         let is_too_long = step.path.as_os_str().len() >= libc::PATH_MAX as usize;
         match step.action {
-            Action::Remove => self.remove(&step.path).map_err(Reason::Removal),
+            Action::Remove(_) => self.remove(&step.path).map_err(Reason::Removal),
             Action::Skip(number) => {
                 self.staging.discard_number(number);
                 Err(Reason::Skipped)
@@ -338,14 +355,7 @@ impl LocalCopy {
                 self.staging.discard(&name);
                 return Ok(None);
             }
-            // The kernel's clock for files advances only every few milliseconds, and can be set back.
-            let mtime = |stat: &FileStat| TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec);
-            let least = TimeSpec::new(old.st_mtime.min(1 << 33), old.st_mtime_nsec) + MTIME_STEP;
-            if mtime(&new) < least {
-                let flags = UtimensatFlags::NoFollowSymlink;
-                utimensat(staging, &*name, &TimeSpec::UTIME_OMIT, &least, flags)?;
-                new = stat_in(staging, &name)?;
-            }
+            new = advance_mtime(staging, name.as_ref(), new, old)?;
         }
         let kind = self.move_into(&place, path, &name, false)?;
         self.receipts.add(&new, version);
@@ -376,6 +386,22 @@ impl LocalCopy {
         self.receipts.remove(old);
         Ok(ChangeKind::Changed)
     }
+}
+
+/// Makes a file, which has the stat `new`, newer than the one that it replaces. Returns its stat.
+fn advance_mtime(
+    directory: &OwnedFd,
+    name: &OsStr,
+    new: FileStat,
+    old: &FileStat,
+) -> nix::Result<FileStat> {
+    // The kernel's clock for files advances only every few milliseconds, and can be set back.
+    let least = TimeSpec::new(old.st_mtime.min(1 << 33), old.st_mtime_nsec) + MTIME_STEP;
+    if TimeSpec::new(new.st_mtime, new.st_mtime_nsec) >= least {
+        return Ok(new);
+    }
+    utimensat(directory, name, &TimeSpec::UTIME_OMIT, &least, UtimensatFlags::NoFollowSymlink)?;
+    stat_in(directory, name)
 }
 
 /// Returns the data of a file or the text of a link; `None` if it cannot be read.

@@ -77,14 +77,24 @@ pub enum Action {
     Install {
         number: u64,
         version: Version,
+        czxid: Zxid,
         target: Option<Box<Path>>,
     },
     /// Creates a directory, or sets its attributes.
     Directory(Attributes),
-    Remove,
+    Remove(Loss),
     /// Discards the staged link with this number, since its target may be incomplete. Another step
     /// for its path follows.
     Skip(u64),
+}
+
+/// Why an entry is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// Its znode was deleted, in this transaction if an event has named it.
+    Deleted(Option<Zxid>),
+    /// The host may no longer read its znode.
+    Denied,
 }
 
 /// What decides modes and owners besides the ACL.

@@ -1,7 +1,7 @@
 //! The steps that the disk has refused, and the steps that must wait for them. No I/O.
 //!
 //! Most steps go on. But a link must not lead to an incomplete directory, and the directory to which
-//! it still leads must stay.
+//! it still leads must stay. So must a file whose new name is [`unwritten`](super::unwritten).
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use nix::errno::Errno;
 
-use super::entry::{Action, Step};
+use super::entry::{Action, Loss, Step};
 
 /// The greatest number of failures that are reported by name.
 const NAMED_MAX: usize = 5;
@@ -23,6 +23,8 @@ pub enum Reason {
     Incomplete(Arc<Path>),
     /// A removal waits for this link.
     Linked(Arc<Path>),
+    /// A removal waits until a renamed file has this new name.
+    Renamed(Arc<Path>),
     /// The target of a link was deleted before the mirror had fetched it.
     Skipped,
 }
@@ -73,10 +75,14 @@ pub struct Failures {
 }
 
 impl Failures {
+    pub fn forget(&mut self, path: &Path) {
+        self.reasons.remove(path);
+        self.has_moved_link |= self.old_links.remove(path).is_some();
+    }
+
     /// Forgets the earlier failure of a step's path, and returns why the step must wait.
     pub fn begin(&mut self, step: &Step) -> Result<(), Reason> {
-        self.reasons.remove(&step.path);
-        self.has_moved_link |= self.old_links.remove(&step.path).is_some();
+        self.forget(&step.path);
         let obstacle = match &step.action {
             Action::Install { target: Some(target), .. } => {
                 self.within(target).find_map(|(path, reason)| match reason {
@@ -87,9 +93,15 @@ impl Failures {
                     _ => None,
                 })
             }
-            Action::Remove => (self.old_links.iter())
+            Action::Remove(loss) => (self.old_links.iter())
                 .find(|(_, target)| step.path.starts_with(target) || target.starts_with(&step.path))
-                .map(|(link, _)| Reason::Linked(link.clone())),
+                .map(|(link, _)| Reason::Linked(link.clone()))
+                .or_else(|| {
+                    let mut below = self.within(&step.path).map(|(_, reason)| reason);
+                    below
+                        .find(|it| *loss != Loss::Denied && matches!(it, Reason::Renamed(_)))
+                        .cloned()
+                }),
             _ => None,
         };
         obstacle.map_or(Ok(()), Err)
@@ -109,7 +121,11 @@ impl Failures {
         let is_free = |reason: &Reason| matches!(reason, Reason::Linked(link) if !self.old_links.contains_key(link));
         let paths = self.reasons.iter().rev().filter(|(_, reason)| is_free(reason));
         paths
-            .map(|(path, _)| Step { path: path.clone(), action: Action::Remove, zxid: None })
+            .map(|(path, _)| Step {
+                path: path.clone(),
+                action: Action::Remove(Loss::Deleted(None)),
+                zxid: None,
+            })
             .collect()
     }
 
@@ -117,6 +133,11 @@ impl Failures {
     pub fn add(&mut self, path: Arc<Path>, reason: Reason, old_target: Option<Box<Path>>) {
         self.old_links.extend(old_target.map(|target| (path.clone(), target)));
         self.reasons.insert(path, reason);
+    }
+
+    /// Returns whether a path, or a directory above it, has a temporary failure.
+    pub fn is_delayed(&self, path: &Path) -> bool {
+        path.ancestors().filter_map(|it| self.reasons.get(it)).any(Reason::is_temporary)
     }
 
     pub fn has_temporary(&self) -> bool {
@@ -130,7 +151,9 @@ impl Failures {
             Reason::Write(error) => format!("cannot write '{}': {}", shown(path), error.desc()),
             Reason::Removal(error) => format!("cannot remove '{}': {}", shown(path), error.desc()),
             Reason::Incomplete(other) => format!("'{}' waits for '{}'", shown(path), shown(other)),
-            Reason::Linked(link) => format!("'{}' stays for '{}'", shown(path), shown(link)),
+            Reason::Linked(other) | Reason::Renamed(other) => {
+                format!("'{}' stays for '{}'", shown(path), shown(other))
+            }
             Reason::Skipped => format!("'{}' waits for a complete target", shown(path)),
         };
         let causes = self.reasons.iter().filter(|(_, reason)| reason.error().is_some());

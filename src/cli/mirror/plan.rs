@@ -22,7 +22,7 @@ use znodefs::wire::filter::HIDDEN_CHILD;
 use znodefs::wire::{EventType, Request, Response, WatchedEvent};
 use znodefs::{Acl, ErrorCode, Stat, Zxid, path};
 
-use super::entry::{Action, Attributes, Entry, Listing, Step, Version, Viewer, link_target};
+use super::entry::{Action, Attributes, Entry, Listing, Loss, Step, Version, Viewer, link_target};
 use schedule::{Position, Schedule, Timing};
 
 /// The greatest number of requests in flight.
@@ -96,6 +96,8 @@ pub struct Plan {
     is_root: bool,
     viewer: Viewer,
     entries: BTreeMap<Arc<Path>, Planned>,
+    /// The entries whose znodes are deleted, with the transaction, until they are examined.
+    deleted: HashMap<PathBuf, Zxid>,
     /// The znodes whose ACL is wanted or requested, with their `since`. A further event needs no
     /// further job, because it precedes the reply.
     wanted: HashMap<Arc<str>, Zxid>,
@@ -125,6 +127,7 @@ impl Plan {
             is_root,
             viewer,
             entries: copy.into_iter().map(|(path, entry)| (path, planned(entry))).collect(),
+            deleted: HashMap::new(),
             wanted: HashMap::new(),
             unrequested: VecDeque::new(),
             continued: VecDeque::new(),
@@ -193,6 +196,9 @@ impl Plan {
             let is_write =
                 matches!(event.event_type, EventType::NodeCreated | EventType::NodeDataChanged);
             self.schedule.links.event(&local, !is_write);
+            if event.event_type == EventType::NodeDeleted && self.entries.contains_key(&*local) {
+                self.deleted.extend(event.zxid.map(|zxid| (local, zxid)));
+            }
             self.examine(&event.path, since);
         }
     }
@@ -218,7 +224,8 @@ impl Plan {
         if self.compared_at.is_none() && !self.schedule.is_fetching(ALWAYS) {
             self.compared_at = Some(self.last_zxid);
             for (path, _) in self.entries.extract_if(.., |_, planned| planned.czxid.is_none()) {
-                self.schedule.remove(path, self.last_zxid);
+                let loss = Loss::Deleted(self.deleted.remove(&*path));
+                self.schedule.remove(path, self.last_zxid, loss);
             }
         }
         Ok(())
@@ -230,7 +237,8 @@ impl Plan {
         match (&job.read, result) {
             (_, Err(ErrorCode::NoNode)) if is_top => return Err(Halt::Missing),
             (_, Err(ErrorCode::NoAuth)) if is_top => return Err(Halt::Denied),
-            (_, Err(ErrorCode::NoNode | ErrorCode::NoAuth)) => self.remove(&local),
+            (_, Err(ErrorCode::NoNode)) => self.remove(&local),
+            (_, Err(ErrorCode::NoAuth)) => self.remove_for(&local, Some(Loss::Denied)),
             (_, Err(code)) => return Err(Halt::Failed(code)),
             (Read::Acl, Ok(Response::Acl { acl, stat })) => {
                 if !self.record(&job, &local, &acl, &stat, None)? {
@@ -363,6 +371,9 @@ impl Plan {
         let is_directory = kind == FileKind::Directory;
         let is_settled = is_directory && stat.data_length == 0 && !may_be_lock_directory(stat);
         let czxid = Some(stat.czxid);
+        if !self.deleted.is_empty() {
+            self.deleted.remove(local);
+        }
         let old = self.entries.get(local).copied();
         if let Some(planned) = self.entries.get_mut(local).filter(|it| it.entry == entry) {
             (planned.czxid, planned.is_settled) = (czxid, is_settled);
@@ -387,29 +398,34 @@ impl Plan {
             old.filter(|_| was_directory && is_directory).map_or(changed, |it| it.created);
         let path: Arc<Path> = local.into();
         self.entries.insert(path.clone(), Planned { entry, czxid, is_settled, created, changed });
-        let action = self.stage(local, entry, data.unwrap_or_default());
+        let action = self.stage(local, entry, stat.czxid, data.unwrap_or_default());
         let step = Step { path, action, zxid: Some(zxid) };
         self.schedule.add(step, Timing { since, earliest, position: changed });
     }
 
     /// Returns the action that gives a path this entry, and stages its contents.
-    fn stage(&mut self, local: &Path, entry: Entry, data: Bytes) -> Action {
+    fn stage(&mut self, local: &Path, entry: Entry, czxid: Zxid, data: Bytes) -> Action {
         let Entry { attributes, version } = entry;
         let Some(version) = version else { return Action::Directory(attributes) };
         let is_link = attributes.kind == FileKind::Link;
         let target = is_link.then(|| link_target(local, &data)).flatten();
         self.staged_count += 1;
         self.staging.push(Staging { number: self.staged_count, attributes, data });
-        Action::Install { number: self.staged_count, version, target }
+        Action::Install { number: self.staged_count, version, czxid, target }
     }
 
     /// Plans the removal of a path with all that is below it.
     fn remove(&mut self, local: &Path) {
+        self.remove_for(local, None);
+    }
+
+    fn remove_for(&mut self, local: &Path, loss: Option<Loss>) {
         let later = self.entries.range::<Path, _>((Bound::Included(local), Bound::Unbounded));
         let paths = later.map(|(path, _)| path).take_while(|path| path.starts_with(local));
         for path in paths.cloned().collect::<Vec<_>>() {
             self.entries.remove(&path);
-            self.schedule.remove(path, self.last_zxid);
+            let deleted = Loss::Deleted(self.deleted.remove(&*path));
+            self.schedule.remove(path, self.last_zxid, loss.unwrap_or(deleted));
         }
     }
 }

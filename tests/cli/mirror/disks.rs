@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use znodefs_tests::{Feature, SmallDisk, Znoded, wait_until};
+use znodefs_tests::{Feature, Server, SmallDisk, Znoded, wait_until};
 
-use crate::world::{LIMIT, Service, World, wait_for_text};
+use crate::world::{Events, LIMIT, Service, World, wait_for_text};
 
 #[test]
 fn a_full_disk_keeps_the_old_files_and_the_old_release() {
@@ -27,6 +27,62 @@ fn a_full_disk_keeps_the_old_files_and_the_old_release() {
     disk.free();
     world.wait_until_equal();
     mirror.wait_for_log("the copy is up to date");
+}
+
+#[test]
+fn a_rename_needs_no_room() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let mut world = World::of(&server);
+    let disk = world.use_disk(|path| SmallDisk::mount(path, 1));
+    world.write("mkdir d; for f in 10-name new old d/f; do echo $f > $f; done; cp d/f d/g");
+    world.sh("znode mirror --once /app copy").ok();
+    for change in ["mv 10-name 20-name", "mv new old", "mv d e"] {
+        disk.fill();
+        world.write(change);
+        world.sh("znode mirror --once /app copy").ok();
+        world.wait_until_equal();
+    }
+    let _mirror = world.start("");
+    let events = Events::of(&world.copy, &[""]);
+    world.write("mv 20-name 30-name");
+    assert!(!events.until("+30-name").contains(&"-20-name".into()));
+}
+
+#[test]
+fn an_old_name_stays_until_the_new_one_has_room_and_other_removals_arrive() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let mut world = World::of(&server);
+    let _disk = world.use_disk(|path| SmallDisk::with_inodes(path, 40));
+    world.write(
+        "mkdir d; for f in a d/f d/g; do echo $f > $f; done; touch flag; cp d/f key; cp d/f f",
+    );
+    let mut mirror = world.mirror("");
+    world.catch_up();
+    // No inode is free, and none becomes free.
+    world.sh("cd disk; for n in $(seq 40); do touch $n 2>/dev/null || :; done").ok();
+    let _open =
+        ["flag", "key", "f", "count", "d/g"].map(|it| fs::File::open(world.copy.join(it)).unwrap());
+    let gone = |name: &str| wait_until(name, LIMIT, || !world.copy.join(name).exists());
+    world.proxy.fall_silent();
+    world.write("mv a b; echo more >> b; mv d e; touch e/empty; rm flag key");
+    world.sh(&format!("znode -s {} acl set /app/f world:anyone:w", server.address())).ok();
+    world.proxy.speak();
+    ["flag", "key", "f"].into_iter().for_each(gone);
+    world.write("rm e/g");
+    gone("d/g");
+    assert_eq!(world.sh("cat copy/a copy/d/f").ok(), "a\nd/f\n");
+    mirror.kill();
+    world.write("rm count");
+    world.sh("znode rm /app/f; znode mirror --once /app copy").fails("No space left");
+    assert_eq!(world.sh("test ! -e copy/count; cat copy/d/f").ok(), "d/f\n");
+    world.sh("rm disk/[0-9]*; znode mirror --once /app copy").ok();
+    world.wait_until_equal();
 }
 
 #[test]

@@ -15,6 +15,7 @@ use znodefs::file_view::FileKind;
 use super::state::{STAGING, State, errno};
 use super::subtree::{Subtree, names_in, open_directory};
 use crate::cli::mirror::entry::Attributes;
+use crate::cli::mirror::unwritten::Fingerprint;
 
 /// More files or directories than this share one `syncfs`, which also waits for the data of other
 /// programs.
@@ -28,6 +29,8 @@ pub struct StagingArea {
     /// The files that are not durable yet.
     unsynced: HashSet<u64>,
     errors: HashMap<u64, Errno>,
+    /// What the files that could not be written should have had.
+    refused: HashMap<u64, (Attributes, Fingerprint)>,
 }
 
 /// Gives an open file or directory its mode and owner.
@@ -52,13 +55,19 @@ impl StagingArea {
             Err(error) => return Err(error),
         }
         let files = Subtree::new(open_directory(&state.directory, STAGING)?, None)?;
-        Ok(StagingArea { files, unsynced: HashSet::new(), errors: HashMap::new() })
+        Ok(StagingArea {
+            files,
+            unsynced: HashSet::new(),
+            errors: HashMap::new(),
+            refused: HashMap::new(),
+        })
     }
 
     /// Discards what an earlier plan or process has left.
     pub fn clear(&mut self) -> nix::Result<()> {
         self.unsynced.clear();
         self.errors.clear();
+        self.refused.clear();
         let names = names_in(&self.files.root)?;
         names.iter().try_for_each(|name| self.files.remove(Path::new(name)).map(drop))
     }
@@ -72,6 +81,7 @@ impl StagingArea {
     pub fn discard_number(&mut self, number: u64) {
         self.unsynced.remove(&number);
         self.errors.remove(&number);
+        self.refused.remove(&number);
         self.discard(&number.to_string());
     }
 
@@ -87,7 +97,12 @@ impl StagingArea {
         if let Err(error) = result {
             self.discard(&name);
             self.errors.insert(number, error);
+            self.refused.insert(number, (attributes, Fingerprint::of(data)));
         }
+    }
+
+    pub fn refused(&self, number: u64) -> Option<(Attributes, Fingerprint)> {
+        self.refused.get(&number).copied()
     }
 
     fn write_file(&self, name: &str, attributes: Attributes, data: &[u8]) -> nix::Result<()> {

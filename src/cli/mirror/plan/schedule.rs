@@ -11,7 +11,7 @@ use std::sync::Arc;
 use znodefs::Zxid;
 
 use super::links::HeldLinks;
-use crate::cli::mirror::entry::{Action, Step};
+use crate::cli::mirror::entry::{Action, Loss, Step};
 
 /// A place in the order. Within one transaction, links follow files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +41,7 @@ pub(super) struct Schedule {
     held: Vec<(Timing, Step)>,
     pub links: HeldLinks,
     /// The paths to remove, each with a transaction at which its znode was gone.
-    removals: BTreeMap<Arc<Path>, Zxid>,
+    removals: BTreeMap<Arc<Path>, (Zxid, Loss)>,
 }
 
 impl Schedule {
@@ -65,13 +65,13 @@ impl Schedule {
         self.held.push((timing, step));
     }
 
-    pub(super) fn remove(&mut self, path: Arc<Path>, zxid: Zxid) {
-        self.removals.insert(path, zxid);
+    pub(super) fn remove(&mut self, path: Arc<Path>, zxid: Zxid, loss: Loss) {
+        self.removals.insert(path, (zxid, loss));
     }
 
     /// Lets a new entry replace the old one without a gap. Returns the removal's transaction.
     pub(super) fn cancel_removal(&mut self, path: &Path) -> Option<Zxid> {
-        self.removals.remove(path)
+        self.removals.remove(path).map(|(zxid, _)| zxid)
     }
 
     /// Returns whether all changes up to a transaction are fetched and released.
@@ -105,12 +105,13 @@ impl Schedule {
             due.into_iter().map(|(_, step)| self.links.release(step)).collect();
 
         let oldest = self.oldest_change();
-        let is_due = |_: &_, zxid: &mut Zxid| oldest.is_none_or(|oldest| *zxid < oldest);
+        let is_due =
+            |_: &_, (zxid, _): &mut (Zxid, Loss)| oldest.is_none_or(|oldest| *zxid < oldest);
         let removed: Vec<_> = self.removals.extract_if(.., is_due).collect();
         let children_first = removed.into_iter().rev();
-        steps.extend(children_first.map(|(path, _)| Step {
+        steps.extend(children_first.map(|(path, (_, loss))| Step {
             path,
-            action: Action::Remove,
+            action: Action::Remove(loss),
             zxid: None,
         }));
         steps

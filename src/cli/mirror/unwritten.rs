@@ -1,0 +1,134 @@
+//! The files for which the disk has no room, and which deleted files are their old names. No I/O.
+//!
+//! `mv a b` arrives as a new file and a removal. If only the removal worked, neither name would be
+//! left. So the copy renames `a` if it is exactly what `b` needs, which takes no room. Otherwise `a`
+//! stays until `b` is written.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ffi::OsString;
+use std::path::Path;
+use std::sync::Arc;
+
+use znodefs::Zxid;
+
+use super::entry::{Attributes, Step};
+
+/// Identifies the data of a file or the text of a link.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Fingerprint {
+    length: usize,
+    hash: [u8; 32],
+}
+
+impl Fingerprint {
+    pub fn of(data: &[u8]) -> Fingerprint {
+        Fingerprint { length: data.len(), hash: openssl::sha::sha256(data) }
+    }
+}
+
+pub struct File {
+    pub step: Step,
+    pub czxid: Zxid,
+    pub attributes: Attributes,
+    pub contents: Fingerprint,
+    /// Whether the copy has nothing under its name.
+    pub is_new: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Key {
+    Contents(Fingerprint),
+    Created(Zxid),
+}
+
+fn name(path: &Path) -> OsString {
+    path.file_name().unwrap_or_default().into()
+}
+
+impl File {
+    fn index_entries(&self) -> [(Key, OsString, Arc<Path>); 2] {
+        let path = &self.step.path;
+        [Key::Contents(self.contents), Key::Created(self.czxid)]
+            .map(|key| (key, name(path), path.clone()))
+    }
+}
+
+#[derive(Default)]
+pub struct Unwritten {
+    files: HashMap<Arc<Path>, File>,
+    index: BTreeSet<(Key, OsString, Arc<Path>)>,
+    length_max: usize,
+    /// The files that stay, with their new names. The next comparison could not tell that again.
+    new_names: HashMap<Arc<Path>, Arc<Path>>,
+}
+
+impl Unwritten {
+    /// Prepares for a comparison, which tries all files again.
+    pub fn reset(&mut self) {
+        *self =
+            Unwritten { new_names: std::mem::take(&mut self.new_names), ..Unwritten::default() };
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
+
+    /// Returns whether a file of this length is worth reading.
+    pub fn may_have_length(&self, length: usize) -> bool {
+        length <= self.length_max
+    }
+
+    pub fn add(&mut self, file: File) {
+        self.length_max = self.length_max.max(file.contents.length);
+        self.index.extend(file.index_entries());
+        self.files.insert(file.step.path.clone(), file);
+    }
+
+    /// Forgets a path for which another step is taken. Returns the new name that it stayed for.
+    pub fn forget(&mut self, path: &Path) -> Option<Arc<Path>> {
+        if self.files.is_empty() && self.new_names.is_empty() {
+            return None;
+        }
+        for entry in self.files.remove(path).iter().flat_map(File::index_entries) {
+            self.index.remove(&entry);
+        }
+        self.new_names.remove(path)
+    }
+
+    /// Prefers a file with the name of `old`, as in a renamed directory.
+    fn find(&self, key: Key, old: &Path) -> Option<&File> {
+        let first = |name| {
+            self.index
+                .range((key, name, Arc::from(Path::new("")))..)
+                .next()
+                .filter(|it| it.0 == key)
+        };
+        let namesake = first(name(old)).filter(|it| it.1 == name(old));
+        self.files.get(&namesake.or_else(|| first(OsString::new()))?.2)
+    }
+
+    /// Returns a file with the contents of `old`.
+    pub fn with_contents(&self, old: &Path, contents: Option<Fingerprint>) -> Option<&File> {
+        self.find(Key::Contents(contents?), old)
+    }
+
+    /// Returns the new name for which a file must stay, and remembers it. `deleted` is the
+    /// transaction of its deletion, and `known` the result of [`forget`](Self::forget).
+    pub fn hold(
+        &mut self,
+        old: &Arc<Path>,
+        contents: Option<Fingerprint>,
+        deleted: Option<Zxid>,
+        known: Option<&Path>,
+    ) -> Option<Arc<Path>> {
+        let same_transaction = deleted.and_then(|zxid| self.find(Key::Created(zxid), old));
+        // Unrelated files can be equal, above all empty ones, and `rm` must not wait for them.
+        let equal = self.with_contents(old, contents).filter(|new| {
+            name(&new.step.path) == name(old) || deleted.is_none() && new.contents.length > 0
+        });
+        let candidates = [known.and_then(|new| self.files.get(new)), same_transaction, equal];
+        let new = candidates.into_iter().flatten().find(|new| new.is_new)?.step.path.clone();
+        self.new_names.insert(old.clone(), new.clone());
+        Some(new)
+    }
+}
