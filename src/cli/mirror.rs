@@ -11,6 +11,7 @@ mod failures;
 pub mod follower;
 mod identity;
 mod plan;
+pub mod privileges;
 pub mod session;
 pub mod source;
 pub mod status;

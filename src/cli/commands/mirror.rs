@@ -10,7 +10,7 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use nix::sys::signal::Signal;
 use nix::sys::stat::{Mode, umask};
-use nix::unistd::{getegid, geteuid};
+use nix::unistd::{getegid, geteuid, getgroups};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::Instant;
 use znodefs::path;
@@ -22,6 +22,7 @@ use crate::cli::mirror::copy::{Change, LocalCopy};
 use crate::cli::mirror::disk::Disk;
 use crate::cli::mirror::entry::Viewer;
 use crate::cli::mirror::follower::{Follower, Settings};
+use crate::cli::mirror::privileges::Privileges;
 use crate::cli::mirror::session::Session;
 use crate::cli::mirror::status::Status;
 use crate::cli::supervise::rerun::{Rerun, RunEvent};
@@ -202,9 +203,13 @@ fn viewer() -> Viewer {
     // The umask can only be read by setting it. No other thread creates files yet.
     let own_umask = umask(Mode::empty());
     umask(own_umask);
+    let Privileges { is_root, sets_owners, ignores_modes } = Privileges::of_process();
+    let groups = getgroups().unwrap_or_default();
     Viewer {
         umask: own_umask.bits() as u16,
-        owner: geteuid().is_root().then(|| (geteuid().as_raw(), getegid().as_raw())),
+        own_groups: (!sets_owners).then(|| groups.iter().map(|it| it.as_raw()).collect()),
+        ignores_modes,
+        owner: is_root.then(|| (geteuid().as_raw(), getegid().as_raw())),
         ..Viewer::default()
     }
 }

@@ -25,6 +25,7 @@ use znodefs::file_view::FileKind;
 
 use super::entry::{Action, Attributes, Entry, Listing, Loss, Step, Version, link_target};
 use super::failures::{Failures, Problems, Reason};
+use super::privileges::Privileges;
 use super::source::Source;
 use super::unwritten::Unwritten;
 use crate::cli::failure::Failure;
@@ -50,7 +51,7 @@ pub struct LocalCopy {
     receipts: Receipts,
     failures: Failures,
     unwritten: Unwritten,
-    is_root: bool,
+    privileges: Privileges,
     is_complete: bool,
     /// Whether to record that a command must run, and whether that is recorded.
     has_command: bool,
@@ -83,16 +84,16 @@ impl LocalCopy {
                 Err(_) => return Err(refuse(&format!("its source is unknown ({remedy})"))),
             },
         };
-        let reserved = fstat(&state.directory).map_err(failed)?.st_ino;
+        let reserved = state.reserved(&root).map_err(failed)?;
         Ok(LocalCopy {
             path,
             source,
-            files: Subtree::new(root, Some(reserved)).map_err(failed)?,
+            files: Subtree::new(root, reserved).map_err(failed)?,
             staging: StagingArea::open(&state).map_err(failed)?,
             receipts: Receipts::load(&state),
             failures: Failures::default(),
             unwritten: Unwritten::default(),
-            is_root: geteuid().is_root(),
+            privileges: Privileges::of_process(),
             is_complete: state.has(state::COMPLETE),
             has_command,
             is_marked_changed: state.has(state::CHANGED),
@@ -204,7 +205,7 @@ impl LocalCopy {
             libc::S_IFLNK => FileKind::Link,
             _ => FileKind::File,
         };
-        let owner = self.is_root.then_some((stat.st_uid, stat.st_gid));
+        let owner = self.privileges.is_root.then_some((stat.st_uid, stat.st_gid));
         Attributes { kind, mode: (stat.st_mode & 0o7777) as u16, owner }
     }
 
@@ -315,8 +316,9 @@ impl LocalCopy {
             let directory = self.files.open(path)?;
             let stat = fstat(&directory)?;
             // DIR may belong to another user, as the volume of a container does.
-            let is_foreign_root =
-                path.parent().is_none() && !self.is_root && stat.st_uid != geteuid().as_raw();
+            let is_foreign_root = path.parent().is_none()
+                && !self.privileges.sets_owners
+                && stat.st_uid != geteuid().as_raw();
             if is_foreign_root || self.attributes(&stat) == wanted {
                 return Ok(None);
             }
@@ -324,7 +326,7 @@ impl LocalCopy {
             return set_attributes(directory, wanted).map(|()| Some(ChangeKind::Changed));
         };
         // A rename writes the directory's entry `..`.
-        let movable = if self.is_root { wanted.mode } else { wanted.mode | 0o200 };
+        let movable = if self.privileges.ignores_modes { wanted.mode } else { wanted.mode | 0o200 };
         let directory = self.staging.add_directory(Attributes { mode: movable, ..wanted });
         let moved = directory.and_then(|directory| {
             let kind = self.move_into(&place, path, NEW_DIRECTORY, true)?;

@@ -104,6 +104,10 @@ pub struct Viewer {
     pub umask: u16,
     /// The default owner, if the mirror runs as root.
     pub owner: Option<(u32, u32)>,
+    /// The groups that root can choose from, if it may not give files away.
+    pub own_groups: Option<Vec<u32>>,
+    /// Whether the mirror can enter a directory against its mode.
+    pub ignores_modes: bool,
 }
 
 impl Viewer {
@@ -115,12 +119,15 @@ impl Viewer {
         let shown = self.identities.permissions(acl, metadata::mode(acl), is_directory, umask);
         let mode = match kind {
             FileKind::Link => LINK_MODE,
-            // Only root can enter a directory against its mode.
-            FileKind::Directory if self.owner.is_none() => shown & SAFE_BITS | 0o500,
+            FileKind::Directory if !self.ignores_modes => shown & SAFE_BITS | 0o500,
             _ => shown & SAFE_BITS,
         };
         // chown(2) takes the highest number for "no change".
         let [uid, gid] = metadata::owner(acl).map(|id| id.filter(|id| *id != u32::MAX));
+        let (uid, gid) = match &self.own_groups {
+            Some(groups) => (None, gid.filter(|gid| groups.contains(gid))),
+            None => (uid, gid),
+        };
         let owner = self.owner.map(|own| (uid.unwrap_or(own.0), gid.unwrap_or(own.1)));
         Attributes { kind, mode, owner }
     }

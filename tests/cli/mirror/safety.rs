@@ -2,7 +2,7 @@
 
 use znodefs_tests::{Znoded, wait_until};
 
-use crate::world::{LIMIT, OWN, World, view, wait_for_text};
+use crate::world::{LIMIT, OWN, World, view, wait_for_text, wait_until_equal};
 
 #[test]
 fn a_directory_with_other_files_or_another_mirror_is_refused() {
@@ -24,6 +24,44 @@ fn a_directory_with_other_files_or_another_mirror_is_refused() {
     mirror.terminate(LIMIT);
     world.sh("znode mirror /app/empty copy").fails("it is a copy of /app");
     world.sh(&format!("chown 7 copy/{OWN}; znode mirror /app copy")).fails("another user owns");
+}
+
+/// What Kubernetes does to the modes in the volume `copy` before each pod.
+pub const FS_GROUP: &str = "chmod -R ug+rw copy/; find copy/ -type d -exec chmod ug+x,g+s {} +";
+
+#[test]
+fn init_containers_fill_a_volume_without_capabilities() {
+    let server = Znoded::start();
+    let world = World::of(&server);
+    world.write(
+        "mkdir d e; echo 0 | tee f d/f e/f; ln -s f link; chown -h 7:8 f e link; chmod 555 d",
+    );
+    world.sh("chmod 755 .; cp $(command -v znode) .").ok();
+    for (user, volume_owner) in [(1000, 0), (0, 0), (0, 1000)] {
+        let once = format!(
+            "setpriv --reuid {user} --regid {user} --groups 2000 --bounding-set -all --inh-caps -all \
+             ./znode mirror --once /app copy"
+        );
+        world.sh(&format!("rm -rf copy; install -d -o {volume_owner} copy")).ok();
+        world.sh("mkdir -m 700 copy/lost+found; echo kept > copy/lost+found/1").ok();
+        for pod in 1..=2 {
+            world.write(&format!("echo {pod} | tee f d/f"));
+            world.sh(&format!("chgrp -hR 2000 copy; {FS_GROUP}; {once}")).ok();
+            let shown =
+                world.sh(&format!("cd copy; cat link d/f lost+found/1; stat -c %a d e/f {OWN}"));
+            assert_eq!(shown.ok(), format!("{pod}\n{pod}\nkept\n555\n644\n2700\n"));
+        }
+        assert_eq!(world.sh(&format!("{once} --exec echo changed")).ok(), "");
+        world.sh(&format!("{FS_GROUP}; chown 7 copy/{OWN}/staging")).ok();
+        (0..2).for_each(|_| _ = world.sh(&once).fails("another user owns"));
+    }
+    world.sh("mkdir -p used/{lost+found,d}; znode mirror --once /app used").fails("it has files");
+    // Elsewhere it is an ordinary name.
+    for change in ["mkdir lost+found", "touch lost+found/f", "rm -r lost+found"] {
+        world.write(change);
+        world.sh("znode mirror --once /app plain").ok();
+        wait_until_equal(&world.directory.join("plain"), &world.mount.join("app"));
+    }
 }
 
 #[test]

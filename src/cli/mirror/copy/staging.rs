@@ -54,7 +54,7 @@ impl StagingArea {
             Ok(()) | Err(Errno::EEXIST) => {}
             Err(error) => return Err(error),
         }
-        let files = Subtree::new(open_directory(&state.directory, STAGING)?, None)?;
+        let files = Subtree::new(open_directory(&state.directory, STAGING)?, Vec::new())?;
         Ok(StagingArea {
             files,
             unsynced: HashSet::new(),

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat, renameat};
-use nix::sys::stat::{Mode, fstat, mkdirat};
+use nix::sys::stat::{FileStat, Mode, fchmod, fstat, mkdirat};
 use nix::unistd::{UnlinkatFlags, fsync, geteuid, unlinkat};
 
-use super::subtree::{names_in, open_directory, stat_in};
+use super::subtree::{has_type, names_in, open_directory, stat_in};
 use crate::cli::arguments::mounted::is_on_mount;
 
 /// Shell patterns, run-parts and the `include` of most programs skip a name with a leading dot.
@@ -27,6 +27,9 @@ pub const CHANGED: &str = "changed";
 pub const RECEIPTS: &str = "receipts";
 /// The directory with files that are not published yet.
 pub const STAGING: &str = "staging";
+/// The directory of fsck(8) at the top of a volume. A file of this name in the state says that the
+/// volume had it before the copy, so it shows no znode.
+const LOST_AND_FOUND: &str = "lost+found";
 
 pub struct State {
     pub directory: OwnedFd,
@@ -65,7 +68,7 @@ pub fn claim(path: &Path) -> Result<(OwnedFd, State), String> {
     };
     let root = open().map_err(errno).map_err(describe)?;
     if stat_in(&root, NAME) == Err(Errno::ENOENT) {
-        if !names_in(&root).map_err(describe)?.is_empty() {
+        if names_in(&root).map_err(describe)?.len() > usize::from(lost_and_found(&root).is_some()) {
             return Err(
                 "it has files, and is not a mirror (choose a new or empty directory)".into()
             );
@@ -77,8 +80,7 @@ pub fn claim(path: &Path) -> Result<(OwnedFd, State), String> {
     }
     let in_state = |error: Errno| format!("{NAME}: {}", error.desc());
     let directory = open_directory(&root, NAME).map_err(in_state)?;
-    let stat = fstat(&directory).map_err(in_state)?;
-    if stat.st_uid != geteuid().as_raw() || stat.st_mode & 0o022 != 0 {
+    if !make_private(&directory).map_err(in_state)? {
         return Err(format!("another user owns or may write {NAME} (run the mirror as its owner)"));
     }
     let file = File::from(directory);
@@ -89,7 +91,43 @@ pub fn claim(path: &Path) -> Result<(OwnedFd, State), String> {
     }
 }
 
+fn lost_and_found(root: &OwnedFd) -> Option<FileStat> {
+    stat_in(root, LOST_AND_FOUND).ok().filter(|stat| has_type(stat, libc::S_IFDIR))
+}
+
+/// Closes the state to its group, to which Kubernetes opens all of a volume (`fsGroup`). Returns
+/// false if it is another user's, is open to all, or has an entry that a member of the group made.
+fn make_private(state: &OwnedFd) -> nix::Result<bool> {
+    let is_own = |stat: FileStat| stat.st_uid == geteuid().as_raw();
+    let stat = fstat(state)?;
+    if !is_own(stat) || stat.st_mode & 0o002 != 0 {
+        return Ok(false);
+    }
+    if stat.st_mode & 0o020 == 0 {
+        return Ok(true);
+    }
+    // Setgid stays: it gives new files the group of the volume.
+    let closed = Mode::from_bits_truncate(stat.st_mode & !0o077);
+    fchmod(state, closed)?;
+    if !names_in(state)?.iter().all(|name| stat_in(state, name).is_ok_and(is_own)) {
+        // The next start must refuse it too.
+        return fchmod(state, Mode::from_bits_truncate(stat.st_mode)).map(|()| false);
+    }
+    open_directory(state, STAGING).map_or(Ok(()), |staging| fchmod(staging, closed)).map(|()| true)
+}
+
 impl State {
+    /// Returns the inodes of the directories in `root` that are not part of the copy.
+    pub fn reserved(&self, root: &OwnedFd) -> nix::Result<Vec<libc::ino_t>> {
+        let found = lost_and_found(root);
+        // No file is copied before the staging area exists.
+        if found.is_some() && !self.has(STAGING) {
+            self.write(LOST_AND_FOUND, &[])?;
+        }
+        let found = found.filter(|_| self.has(LOST_AND_FOUND));
+        Ok(found.into_iter().chain([fstat(&self.directory)?]).map(|stat| stat.st_ino).collect())
+    }
+
     pub fn open(&self, name: &str, flags: OFlag) -> nix::Result<File> {
         let flags = flags | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         openat(&self.directory, name, flags, Mode::S_IRUSR | Mode::S_IWUSR).map(File::from)

@@ -19,8 +19,8 @@ const OPEN_DIRECTORY: OFlag =
 pub struct Subtree {
     pub root: OwnedFd,
     device: libc::dev_t,
-    /// The inode of a directory that no path may reach, under whatever spelling of its name.
-    reserved: Option<libc::ino_t>,
+    /// The inodes of directories that no path may reach, under whatever spelling of their names.
+    reserved: Vec<libc::ino_t>,
 }
 
 /// A name in an open directory.
@@ -70,12 +70,12 @@ impl Place<'_> {
 }
 
 impl Subtree {
-    pub fn new(root: OwnedFd, reserved: Option<libc::ino_t>) -> nix::Result<Subtree> {
+    pub fn new(root: OwnedFd, reserved: Vec<libc::ino_t>) -> nix::Result<Subtree> {
         Ok(Subtree { device: fstat(&root)?.st_dev, root, reserved })
     }
 
     pub fn is_reserved(&self, stat: &FileStat) -> bool {
-        stat.st_dev == self.device && Some(stat.st_ino) == self.reserved
+        stat.st_dev == self.device && self.reserved.contains(&stat.st_ino)
     }
 
     pub fn open(&self, path: &Path) -> nix::Result<OwnedFd> {
