@@ -17,16 +17,18 @@ use znodefs::path;
 
 use crate::cli::arguments::{parse_duration, parse_path};
 use crate::cli::connector::{Given, close};
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, print_message};
 use crate::cli::mirror::copy::{Change, LocalCopy};
 use crate::cli::mirror::disk::Disk;
 use crate::cli::mirror::entry::Viewer;
 use crate::cli::mirror::follower::{Follower, Settings};
 use crate::cli::mirror::privileges::Privileges;
 use crate::cli::mirror::session::Session;
-use crate::cli::mirror::status::Status;
+use crate::cli::mirror::status::{CommandHealth, Status, Trouble};
+use crate::cli::supervise::child::EXIT_NOT_STARTED;
 use crate::cli::supervise::rerun::{Rerun, RunEvent};
 use crate::cli::supervise::signals::{self, Signals};
+use crate::cli::supervise::sleep_until;
 use crate::cli::watch::watched_tree::TreeChange;
 
 /// The default of `--timeout`. A mirror holds no lock, and its pings are all that wakes an idle one.
@@ -49,10 +51,10 @@ Examples:
   znode mirror /nginx /etc/nginx/fleet --exec nginx -s reload
 
 CMD gets the environment that 'znode watch --help' lists, with a line for each changed file, and
-ZNODE_MIRROR_DIR. It does not run if the copy was up to date. If it fails, the mirror continues, and
-runs it again after the next change or start.
+ZNODE_MIRROR_DIR. It does not run if the copy was up to date. If it fails or cannot start, the mirror
+reports that and continues, and runs it again after the next change or start.
 
-Exit status: 0 if --once has updated the whole copy; 1 on failure; 69 if CMD cannot be run; 2 on
+Exit status: 0 if --once has updated the whole copy; 1 on failure; 69 if --once cannot run CMD; 2 on
 usage errors.")]
 pub struct MirrorCommand {
     /// Update the copy once, and exit
@@ -84,7 +86,7 @@ pub struct MirrorCommand {
 /// How the mirror has ended.
 enum End {
     /// With these problems left.
-    Finished(Vec<String>),
+    Finished(Vec<String>, Option<Trouble>),
     Terminated(Signal),
 }
 
@@ -135,11 +137,24 @@ impl MirrorCommand {
         close(follower.session.client()).await;
         match end? {
             End::Terminated(signal) => Ok(signals::die_of(signal)),
-            End::Finished(problems) => {
-                let failure = |problem| Failure::failed(format!("{}: {problem}", self.path));
-                Failure::last_of(problems.into_iter().map(failure)).map(|()| ExitCode::SUCCESS)
-            }
+            End::Finished(problems, trouble) => self.exit_code(problems, trouble),
         }
+    }
+
+    fn exit_code(
+        &self,
+        mut problems: Vec<String>,
+        trouble: Option<Trouble>,
+    ) -> Result<ExitCode, Failure> {
+        if let Some(Trouble::Failed(_)) = trouble {
+            problems.push("the command has failed".into());
+        }
+        let lines = problems.into_iter().map(|problem| format!("{}: {problem}", self.path));
+        if let Some(Trouble::NotStarted) = trouble {
+            lines.for_each(|line| print_message(&line));
+            return Ok(ExitCode::from(EXIT_NOT_STARTED));
+        }
+        Failure::last_of(lines.map(Failure::failed)).map(|()| ExitCode::SUCCESS)
     }
 
     /// Runs the follower, and the command after its changes, until both are done or a signal arrives.
@@ -150,15 +165,18 @@ impl MirrorCommand {
         mut rerun: Rerun<'_>,
         signals: &mut Signals,
     ) -> Result<End, Failure> {
-        let disk = follower.disk;
+        let (disk, status) = (follower.disk, follower.status.clone());
+        let servers = follower.session.servers.subscribe();
         let mut following = pin!(async {
             let problems = follower.run().await?;
             disk.finish().await.map(|()| problems)
         });
         // The number of messages with changes: so far, and when the command last started.
         let (mut received, mut covered) = (0, 0);
-        let (mut problems, mut has_failed) = (None, false);
+        let trouble = (!rerun.is_idle()).then_some(Trouble::Inherited);
+        let (mut problems, mut command) = (None, CommandHealth { trouble, running_since: None });
         loop {
+            status.set_command(command);
             // A reload must not see a part of the first copy.
             rerun.is_paused = !disk.is_complete();
             if problems.is_some() && changes.is_empty() && rerun.is_idle() {
@@ -168,18 +186,32 @@ impl MirrorCommand {
                 biased;
                 result = &mut following, if problems.is_none() => problems = Some(result?),
                 result = disk.completed(), if rerun.is_paused => result?,
-                event = rerun.next(signals) => match event? {
-                    RunEvent::Started => covered = received,
-                    RunEvent::Exited { is_success } => {
-                        has_failed = !is_success;
-                        if is_success {
-                            disk.note_success(covered);
+                event = rerun.next(signals) => {
+                    let (trouble, running_since) = match &event {
+                        Ok(RunEvent::Terminated(signal)) => return Ok(End::Terminated(*signal)),
+                        Ok(RunEvent::Started) => {
+                            covered = received;
+                            (command.trouble, Some(Instant::now()))
                         }
-                    }
-                    RunEvent::Terminated(signal) => return Ok(End::Terminated(signal)),
-                },
+                        Ok(RunEvent::Exited { code: Some(0) }) => {
+                            disk.note_success(covered);
+                            (None, None)
+                        }
+                        Ok(RunEvent::Exited { code }) => (Some(Trouble::Failed(*code)), None),
+                        Err(failure) => {
+                            print_message(failure.message());
+                            (Some(Trouble::NotStarted), None)
+                        }
+                    };
+                    command = CommandHealth { trouble, running_since };
+                }
+                () = sleep_until(command.slow_at()) => {
+                    print_message(&format!("{}: {}", self.path, Trouble::Slow.describe()));
+                    command.trouble = Some(Trouble::Slow);
+                }
                 Some(published) = changes.recv() => {
                     received += 1;
+                    rerun.set_variable("ZNODE_SERVERS", servers.borrow().to_string());
                     for change in published {
                         rerun.changes.add(self.tree_change(change), Instant::now());
                     }
@@ -187,8 +219,7 @@ impl MirrorCommand {
             }
         }
         disk.finish().await?;
-        let failed = has_failed.then(|| "the command has failed".to_string());
-        Ok(End::Finished(problems.into_iter().flatten().chain(failed).collect()))
+        Ok(End::Finished(problems.unwrap_or_default(), command.trouble))
     }
 
     /// Names a changed file by its path on a mount.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use znodefs::client::{
     Client, ClientOptions, ConnectString, Delivery, Error, SessionState, SessionTicket,
@@ -38,7 +39,8 @@ pub(super) struct Outage {
 
 pub struct Session {
     given: Given,
-    servers: ConnectString,
+    /// With the chroot of the start, which the client ignores.
+    pub servers: watch::Sender<ConnectString>,
     options: ClientOptions,
     pub(super) identity: Identity,
     pub(super) client: Client,
@@ -65,7 +67,7 @@ fn start_client(
         });
     };
     let ticket = SessionTicket::without_session(options.session_timeout);
-    let client = Client::resume(servers, options.clone(), &ticket, &[], sink);
+    let client = Client::resume(&without_chroot(servers), options.clone(), &ticket, &[], sink);
     Ok((client.map_err(Failure::connecting)?, inputs))
 }
 
@@ -83,10 +85,10 @@ impl Session {
             reply_length_max: i32::MAX as usize,
             ..connector.client_options()?
         };
-        let servers = without_chroot(connector.servers);
+        let servers = connector.servers.clone();
         let identity = Identity::new(connector)?;
         let (client, inputs) = start_client(&servers, &options)?;
-        let connected_at = Instant::now();
+        let (servers, connected_at) = (watch::Sender::new(servers), Instant::now());
         Ok(Session {
             given,
             servers,
@@ -141,7 +143,7 @@ impl Session {
         if self.connected_at.elapsed() < self.options.session_timeout {
             return Ok(());
         }
-        let has_moved = self.listed_servers().servers != self.servers.servers;
+        let has_moved = self.listed_servers().servers != self.servers.borrow().servers;
         let has_ended = self.client.state() == SessionState::AuthFailed;
         if has_moved || has_ended || self.client.last_zxid() > Zxid::ZERO {
             self.replace_client()?;
@@ -150,13 +152,14 @@ impl Session {
     }
 
     fn listed_servers(&self) -> ConnectString {
-        without_chroot(self.given.current_servers().as_ref().unwrap_or(&self.servers))
+        let own = self.servers.borrow().clone();
+        ConnectString { chroot: own.chroot.clone(), ..self.given.current_servers().unwrap_or(own) }
     }
 
     /// Starts a new session, with the servers and the certificate that the host has now.
     pub(super) fn replace_client(&mut self) -> Result<(), Failure> {
-        self.servers = self.listed_servers();
-        (self.client, self.inputs) = start_client(&self.servers, &self.options)?;
+        self.servers.send_replace(self.listed_servers());
+        (self.client, self.inputs) = start_client(&self.servers.borrow(), &self.options)?;
         (self.has_watch, self.connected_at) = (false, Instant::now());
         Ok(())
     }

@@ -1,10 +1,12 @@
-//! Reports whether the copy is behind: on standard error, to systemd, and to the fleet.
+//! Reports whether the copy is behind or its command fails: on standard error, to systemd, and to
+//! the fleet.
 
 use std::collections::HashSet;
 use std::path::Path;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 use znodefs::SessionId;
 use znodefs::client::{Client, SessionState};
 use znodefs::connection::CONFIG_DEFAULT;
@@ -20,58 +22,155 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(5 * 60);
 const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
 /// The greatest number of printed problems to remember.
 const PRINTED_MAX: usize = 100;
+/// How long the command may run before that is a problem.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The problems, with the session in which to report them.
-type Published = Option<(Client, SessionId, Problems)>;
+/// The state of the command of `--exec`.
+#[derive(Clone, Copy, Default)]
+pub struct CommandHealth {
+    /// It stays until a run succeeds.
+    pub trouble: Option<Trouble>,
+    pub running_since: Option<Instant>,
+}
 
-pub struct Status {
-    /// The mirrored znode, as the user has named it.
-    path: String,
+impl CommandHealth {
+    /// Returns when the present run becomes [`Trouble::Slow`].
+    pub fn slow_at(&self) -> Option<Instant> {
+        let since = self.running_since.filter(|_| !matches!(self.trouble, Some(Trouble::Slow)))?;
+        Some(since + COMMAND_TIMEOUT)
+    }
+}
+
+#[derive(Clone, Copy)]
+pub enum Trouble {
+    /// It had failed or was due when the mirror last ended.
+    Inherited,
+    NotStarted,
+    Failed(Option<u8>),
+    Slow,
+}
+
+impl Trouble {
+    /// Leaves out the command line, since all hosts can read the report.
+    pub fn describe(self) -> String {
+        match self {
+            Trouble::Inherited => "the command has not succeeded since the last change".into(),
+            Trouble::NotStarted => "the command cannot start".into(),
+            Trouble::Failed(Some(code)) => format!("the command failed with exit status {code}"),
+            Trouble::Failed(None) => "the command failed".into(),
+            Trouble::Slow => "the command has run for more than a minute".into(),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Health {
+    /// Why the copy is behind, with the session that has found it; `None` until that is known.
+    copy: Option<(SessionId, Problems)>,
+    pub command: CommandHealth,
+    pub client: Option<Client>,
     is_ready: bool,
     /// The problems since the copy was last up to date. Each is printed once.
     printed: HashSet<String>,
-    published: watch::Sender<Published>,
+}
+
+impl Health {
+    fn problems(&self) -> Vec<String> {
+        let summary = self.copy.as_ref().and_then(|(_, problems)| problems.summary.as_ref());
+        let behind = summary.map(|summary| format!("behind: {summary}"));
+        [behind, self.command.trouble.map(Trouble::describe)].into_iter().flatten().collect()
+    }
+
+    fn is_up_to_date(&self) -> bool {
+        self.copy.as_ref().is_some_and(|(_, problems)| problems.summary.is_none())
+            && self.command.trouble.is_none()
+    }
+
+    /// Returns the line for `systemctl status`.
+    fn line(&self) -> String {
+        let state = match self.copy {
+            None if self.is_ready => Some("connecting; the copy may be behind"),
+            None => Some("making the first copy"),
+            Some(_) => self.is_up_to_date().then_some("up to date"),
+        };
+        Vec::from_iter(state.map(String::from).into_iter().chain(self.problems())).join("; ")
+    }
+}
+
+/// Clones share their state.
+#[derive(Clone)]
+pub struct Status {
+    /// The mirrored znode, as the user has named it.
+    path: String,
+    /// Notifies only if the report may have changed.
+    pub(super) health: watch::Sender<Health>,
 }
 
 impl Status {
     /// A service with a complete copy is ready at once, so that no boot waits for the network.
     pub fn new(path: &str, is_complete: bool) -> Status {
+        let health = Health { is_ready: is_complete, ..Health::default() };
         match is_complete {
-            true => service_manager::ready_with("connecting; the copy may be behind"),
-            false => service_manager::status("making the first copy"),
+            true => service_manager::ready_with(&health.line()),
+            false => service_manager::status(&health.line()),
         }
-        let (printed, published) = (HashSet::new(), watch::Sender::new(None));
-        Status { path: path.into(), is_ready: is_complete, printed, published }
+        Status { path: path.into(), health: watch::Sender::new(health) }
     }
 
-    pub(super) fn note_complete(&mut self) {
-        if !std::mem::replace(&mut self.is_ready, true) {
+    /// Makes a change, and tells those whom it concerns.
+    pub(super) fn update(&self, change: impl FnOnce(&mut Health)) {
+        self.health.send_if_modified(|health| {
+            let shown = |health: &Health| (health.line(), health.copy.as_ref().map(|it| it.0));
+            let before = shown(health);
+            change(health);
+            if health.is_up_to_date() && !std::mem::take(&mut health.printed).is_empty() {
+                print_message(&format!("{}: the copy is up to date", self.path));
+            }
+            let now = shown(health);
+            if now != before {
+                service_manager::status(&now.0);
+            }
+            now != before
+        });
+    }
+
+    pub(super) fn note_complete(&self) {
+        if !self.health.borrow().is_ready {
+            self.update(|health| health.is_ready = true);
             service_manager::ready();
         }
     }
 
-    /// Sets the reasons for which the copy is behind; none if it is up to date.
-    pub(super) fn set(&mut self, client: &Client, problems: Problems) {
-        let session = client.session_id();
-        if self.published.borrow().as_ref().is_some_and(|it| (it.1, &it.2) == (session, &problems))
-        {
+    pub fn set_command(&self, command: CommandHealth) {
+        self.update(|health| health.command = command);
+    }
+
+    /// Sets the reasons for which the copy is behind; none if it has caught up.
+    pub(super) fn set(&self, client: &Client, problems: Problems) {
+        let copy = (client.session_id(), problems);
+        if self.health.borrow().copy.as_ref() == Some(&copy) {
             return;
         }
-        let lines = &problems.lines;
-        if lines.is_empty() && !self.printed.is_empty() {
-            print_message(&format!("{}: the copy is up to date", self.path));
-        }
-        if lines.is_empty() || self.printed.len() > PRINTED_MAX {
-            self.printed.clear();
-        }
-        for line in lines.iter().filter(|line| self.printed.insert((*line).clone())) {
-            print_message(&format!("{}: the copy is behind: {line}", self.path));
-        }
-        match &problems.summary {
-            None => service_manager::status("up to date"),
-            Some(summary) => service_manager::status(&format!("behind: {summary}")),
-        }
-        self.published.send_replace(Some((client.clone(), session, problems)));
+        self.update(|health| {
+            let (lines, printed) = (&copy.1.lines, &mut health.printed);
+            let trouble =
+                health.command.trouble.filter(|_| lines.is_empty() && !printed.is_empty());
+            if let Some(trouble) = trouble {
+                print_message(&format!(
+                    "{}: the copy has caught up, but {}",
+                    self.path,
+                    trouble.describe()
+                ));
+                // Any reason is printed again, and so is the end of this one.
+                *printed = [trouble.describe()].into();
+            } else if printed.len() > PRINTED_MAX && !lines.is_empty() {
+                printed.clear();
+            }
+            for line in lines.iter().filter(|line| printed.insert((*line).clone())) {
+                print_message(&format!("{}: the copy is behind: {line}", self.path));
+            }
+            (health.client, health.copy) = (Some(client.clone()), Some(copy));
+        });
     }
 
     /// Returns the task that keeps the report for `znode ensemble mounts` in the tree.
@@ -83,17 +182,19 @@ impl Status {
         report.version = env!("CARGO_PKG_VERSION").into();
         report.mirror_of = Some(top.into());
         report.expects_mount = has_mount_settings();
-        let mut published = self.published.subscribe();
+        let mut published = self.health.subscribe();
         async move {
             loop {
-                let current = published.borrow_and_update().clone();
+                let (client, problems) = {
+                    let health = published.borrow_and_update();
+                    (health.copy.as_ref().and(health.client.clone()), health.problems())
+                };
                 let mut pause = Duration::MAX;
-                if let Some((client, session, problems)) = current
+                if let Some(client) = client
                     && client.state() == SessionState::Connected
                 {
-                    report.problems =
-                        Vec::from_iter(problems.summary.map(|it| format!("behind: {it}")));
-                    if let Err(error) = report.clone().store(&client, session).await {
+                    report.problems = problems;
+                    if let Err(error) = report.clone().store(&client, client.session_id()).await {
                         tracing::debug!(%error, "cannot report this mirror to the servers");
                         pause = if error.is_outage() { OUTAGE_PAUSE } else { REFUSAL_PAUSE };
                     }

@@ -23,7 +23,7 @@ use crate::cli::failure::Failure;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Exit code if the command cannot be started, as flock(1) uses it (EX_UNAVAILABLE in sysexits.h).
-const EXIT_NOT_STARTED: u8 = 69;
+pub const EXIT_NOT_STARTED: u8 = 69;
 
 pub struct CommandLine<'a> {
     /// The program and its arguments.

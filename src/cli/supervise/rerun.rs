@@ -28,8 +28,8 @@ pub struct Rerun<'a> {
 pub enum RunEvent {
     /// The command has started with all changes so far.
     Started,
-    /// A failure of the command is reported already.
-    Exited { is_success: bool },
+    /// A failure of the command is reported already. It has no code if waiting has failed.
+    Exited { code: Option<u8> },
     /// This process must end. No command is running.
     Terminated(Signal),
 }
@@ -53,6 +53,12 @@ impl<'a> Rerun<'a> {
         }
     }
 
+    /// Changes a variable for later runs.
+    pub fn set_variable(&mut self, name: &'static str, value: String) {
+        self.environment.retain(|(other, _)| *other != name);
+        self.environment.push((name, value));
+    }
+
     /// Returns whether no run is in progress or due.
     pub fn is_idle(&self) -> bool {
         self.child.is_none() && self.due().is_none()
@@ -63,7 +69,7 @@ impl<'a> Rerun<'a> {
     }
 
     /// Waits for the running command to exit or, if none is running, starts the next run when it is
-    /// due. Cancel-safe.
+    /// due. Fails only if the command cannot start. Cancel-safe.
     pub async fn next(&mut self, signals: &mut Signals) -> Result<RunEvent, Failure> {
         let Some(child) = &mut self.child else {
             return tokio::select! {
@@ -81,8 +87,7 @@ impl<'a> Rerun<'a> {
             }
             Err(error) => print_message(&format!("{path}: cannot wait for '{program}': {error}")),
         }
-        let is_success = matches!(code, Ok(0));
-        Ok(signal.map_or(RunEvent::Exited { is_success }, RunEvent::Terminated))
+        Ok(signal.map_or(RunEvent::Exited { code: code.ok() }, RunEvent::Terminated))
     }
 
     fn start(&mut self) -> Result<RunEvent, Failure> {

@@ -3,6 +3,7 @@
 mod contents;
 mod deployed;
 mod disks;
+mod health;
 mod order;
 mod outages;
 mod random;

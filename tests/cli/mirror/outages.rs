@@ -121,10 +121,11 @@ fn new_servers_in_the_settings_end_an_outage() {
     fs::write(&settings, format!("servers={}\n", world.proxy.address())).unwrap();
     world.write("echo one > f");
     world.proxy.cut();
-    let script =
-        "unset ZNODE_SERVERS; ZNODE_CONFIG=client.conf exec znode mirror --timeout 1s /app copy";
+    let script = "unset ZNODE_SERVERS; ZNODE_CONFIG=client.conf exec znode mirror --timeout 1s \
+        /app copy --exec sh -c 'znode get /app/f > got'";
     let mirror = spawn(&world.shell(), script, &world.directory);
     mirror.wait_for_log("no server");
     fs::write(&settings, format!("servers={}\n", server.address())).unwrap();
     wait_for_text(&world.copy.join("f"), "one\n");
+    wait_for_text(&world.directory.join("got"), "one\n");
 }

@@ -1,0 +1,62 @@
+//! Commands that fail, and how an operator learns of trouble.
+
+use std::time::Duration;
+
+use znodefs_tests::{Znoded, wait_until};
+
+use crate::world::{LIMIT, Service, World};
+
+#[track_caller]
+fn wait_until_listed(world: &World, problem: &str) {
+    wait_until(problem, LIMIT, || {
+        let list = world.sh("znode ensemble mounts");
+        list.code == 1 && list.stdout.contains(problem)
+    });
+}
+
+#[test]
+fn a_broken_command_stops_no_copying_and_shows_until_a_run_succeeds() {
+    const EXEC: &str = "--debounce 1ms --exec copy/hook";
+    let server = Znoded::start();
+    let world = World::of(&server);
+    world.write(r"printf '#!/bin/sh\ntest ! -e copy/broken\n' > hook; touch a b broken");
+    world.proxy.delay(Duration::from_millis(20));
+    let once = || world.sh(&format!("znode mirror --once /app copy {EXEC}"));
+    once().says_only(69, &["cannot run 'copy/hook'"]);
+    world.write("rm a");
+    assert_eq!((once().code, world.copy.join("a").exists()), (69, false));
+
+    let service = Service::of(&world);
+    let mut mirror = service.start(EXEC);
+    let mut sent = service.until("STATUS=the command cannot start");
+    wait_until_listed(&world, "the command cannot start");
+    world.write("rm b; chmod +x hook");
+    sent += &service.until("STATUS=the command failed with exit status 1");
+    wait_until_listed(&world, "the command failed");
+    mirror.terminate(LIMIT);
+    mirror = service.start("--debounce 1h --exec copy/hook");
+    sent += &service.until("STATUS=the command has not succeeded");
+    assert!(!sent.contains("up to date"), "{sent}");
+
+    mirror.terminate(LIMIT);
+    let _mirror = service.start(EXEC);
+    service.until("STATUS=the command failed");
+    world.write("rm broken");
+    service.until("STATUS=up to date");
+    wait_until("all is well", LIMIT, || world.sh("znode ensemble mounts").code == 0);
+    world.wait_until_equal();
+}
+
+#[test]
+#[ignore = "waits a minute"]
+fn a_command_that_hangs_is_reported_and_not_killed() {
+    let server = Znoded::start();
+    let world = World::of(&server);
+    let service = Service::of(&world);
+    let mirror = service.start("--exec sh -c 'until [ -e copy/end ]; do sleep 1; done'");
+    wait_until("it is logged", 4 * LIMIT, || mirror.log_text().contains("more than a minute"));
+    wait_until_listed(&world, "more than a minute");
+    service.until("STATUS=the command has run for more than a minute");
+    world.write("touch end");
+    assert_eq!(service.until("STATUS="), "STATUS=up to date\n");
+}
