@@ -131,8 +131,15 @@ impl MirrorCommand {
             may_write: !self.no_report,
         };
         let session = Session::start(given, &connector)?;
-        let mut follower =
-            Follower { settings, session, disk: &disk, status, source, trusted: None };
+        let mut follower = Follower {
+            settings,
+            session,
+            disk: &disk,
+            status,
+            source,
+            trusted: None,
+            ended_plans: 0,
+        };
         let end = self.supervise(&mut follower, changes, rerun, &mut signals).await;
         close(follower.session.client()).await;
         match end? {

@@ -36,6 +36,8 @@ const RECHECK_PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 20;
 /// How long the disk may make no progress before the copy counts as behind.
 const DISK_TIMEOUT: Duration = Duration::from_secs(30);
+/// After this many plans in a row that end during their comparison, the copy counts as behind.
+const UNFINISHED_MAX: u32 = 3;
 
 pub struct Settings {
     /// The mirrored znode from the real root, and whether it is the root of the connect string.
@@ -141,6 +143,8 @@ pub struct Follower<'a> {
     pub source: Option<Source>,
     /// The last session in which the tree was that one. No session moves to another tree.
     pub trusted: Option<SessionId>,
+    /// The number of plans that have ended since a comparison was last published.
+    pub ended_plans: u32,
 }
 
 impl Follower<'_> {
@@ -153,7 +157,11 @@ impl Follower<'_> {
             }
             let Err(stop) = self.follow().await;
             match stop {
-                Stop::Again => {}
+                Stop::Again if self.ended_plans < UNFINISHED_MAX => self.ended_plans += 1,
+                Stop::Again => {
+                    let problem = "comparisons keep being interrupted".to_string();
+                    self.status.set(&self.session.client, problem.into());
+                }
                 Stop::Blocked(problem) if self.settings.once => return Ok(vec![problem]),
                 Stop::Blocked(problem) => {
                     self.status.set(&self.session.client, problem.into());
@@ -336,6 +344,7 @@ impl Follower<'_> {
         if run.published_at.is_none_or(|published_at| done < published_at) {
             return Ok(());
         }
+        self.ended_plans = 0;
         if self.settings.once {
             return Err(if problems.has_skipped {
                 Stop::Again

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use znodefs_tests::deadline::pause;
 use znodefs_tests::{Znoded, wait_until};
 
 use crate::world::{LIMIT, Service, World};
@@ -59,4 +60,22 @@ fn a_command_that_hangs_is_reported_and_not_killed() {
     service.until("STATUS=the command has run for more than a minute");
     world.write("touch end");
     assert_eq!(service.until("STATUS="), "STATUS=up to date\n");
+}
+
+#[test]
+fn a_mirror_whose_connections_are_too_short_is_behind() {
+    let server = Znoded::start();
+    let world = World::of(&server);
+    world.write("mkdir -p a/b/c/d/e/f/g/h");
+    let mirror = world.mirror("");
+    world.proxy.delay(Duration::from_millis(50));
+    wait_until("it says so", LIMIT, || {
+        world.proxy.cut();
+        pause(Duration::from_millis(150));
+        world.proxy.mend();
+        // Each outage is too short to be reported, and each connection too short to compare.
+        pause(Duration::from_millis(500));
+        mirror.log_text().contains("behind: comparisons keep being interrupted")
+    });
+    mirror.wait_for_log("the copy is up to date");
 }
