@@ -104,3 +104,24 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "a program that has lost its lock in {{ $labels.mountpoint }} on {{ $labels.instance }} still runs, and cannot write"
+  # The scrape job of the mirrors is named znodefs-mirrors.
+  - name: znodefs-mirrors
+    rules:
+      - alert: ZnodefsMirrorDown
+        expr: up{job="znodefs-mirrors"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "the mirror on {{ $labels.instance }} does not answer: its copy may be old"
+      - alert: ZnodefsMirrorBehind
+        expr: znodefs_mirror_behind == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.directory }} on {{ $labels.instance }} is behind {{ $labels.path }}: systemctl status says why"
+      - alert: ZnodefsMirrorCommandFails
+        expr: znodefs_mirror_command_failed == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "the command for {{ $labels.directory }} on {{ $labels.instance }} fails or hangs: see the mirror's log"

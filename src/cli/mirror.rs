@@ -10,6 +10,7 @@ pub mod entry;
 mod failures;
 pub mod follower;
 mod identity;
+pub mod metrics;
 mod plan;
 pub mod privileges;
 pub mod session;

@@ -1,6 +1,7 @@
 //! `znode mirror`: keeps a subtree as plain files in a local directory.
 
 use std::ffi::OsString;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::process::ExitCode;
@@ -22,6 +23,7 @@ use crate::cli::mirror::copy::{Change, LocalCopy};
 use crate::cli::mirror::disk::Disk;
 use crate::cli::mirror::entry::Viewer;
 use crate::cli::mirror::follower::{Follower, Settings};
+use crate::cli::mirror::metrics;
 use crate::cli::mirror::privileges::Privileges;
 use crate::cli::mirror::session::Session;
 use crate::cli::mirror::status::{CommandHealth, Status, Trouble};
@@ -64,6 +66,9 @@ pub struct MirrorCommand {
     /// identifies a tree without roles
     #[arg(long)]
     no_report: bool,
+    /// Serve /metrics for Prometheus, to everyone who reaches that port
+    #[arg(long, value_name = "ADDR:PORT", value_parser = parse_address, conflicts_with = "once")]
+    metrics: Option<SocketAddr>,
     /// Run the command after this long without changes, but at the latest after ten times as long
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "100ms")]
     debounce: Duration,
@@ -140,6 +145,9 @@ impl MirrorCommand {
             trusted: None,
             ended_plans: 0,
         };
+        if let Some(address) = self.metrics {
+            metrics::start(address, &follower);
+        }
         let end = self.supervise(&mut follower, changes, rerun, &mut signals).await;
         close(follower.session.client()).await;
         match end? {
@@ -235,6 +243,11 @@ impl MirrorCommand {
         let below = step.path.to_string_lossy().replace(char::is_control, "?");
         TreeChange { kind, path: path::clean(&path::join(&self.path, &below)), zxid: step.zxid }
     }
+}
+
+fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
+    let address = text.parse().ok().filter(|address: &SocketAddr| address.port() != 0);
+    address.ok_or("expected an IP address and a port, such as 127.0.0.1:7002 or 0.0.0.0:7002")
 }
 
 fn viewer() -> Viewer {

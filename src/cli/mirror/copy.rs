@@ -45,6 +45,8 @@ pub struct LocalCopy {
     /// The canonical path.
     pub path: PathBuf,
     pub source: Option<Source>,
+    /// The number of files and links, once the copy is listed.
+    pub file_count: usize,
     files: Subtree,
     state: State,
     staging: StagingArea,
@@ -88,6 +90,7 @@ impl LocalCopy {
         Ok(LocalCopy {
             path,
             source,
+            file_count: 0,
             files: Subtree::new(root, reserved).map_err(failed)?,
             staging: StagingArea::open(&state).map_err(failed)?,
             receipts: Receipts::load(&state),
@@ -166,7 +169,7 @@ impl LocalCopy {
     }
 
     /// Returns all entries, and drops the receipts of all other files.
-    fn list(&mut self) -> Listing {
+    pub fn list(&mut self) -> Listing {
         let (mut entries, mut receipts) = (Listing::new(), self.receipts.emptied());
         let top: Arc<Path> = Path::new("").into();
         if let Ok(stat) = fstat(&self.files.root) {
@@ -195,6 +198,8 @@ impl LocalCopy {
             }
         }
         self.receipts = receipts;
+        self.file_count =
+            entries.iter().filter(|(_, it)| it.attributes.kind != FileKind::Directory).count();
         entries
     }
 
@@ -302,7 +307,14 @@ impl LocalCopy {
             self.receipts.remove(&old);
             self.mark_changed();
         }
-        Ok(self.files.remove(path)?.then_some(ChangeKind::Deleted))
+        let removed = self.files.remove(path)?;
+        self.count_removed(removed);
+        Ok(removed.map(|_| ChangeKind::Deleted))
+    }
+
+    fn count_removed(&mut self, count: Option<usize>) {
+        // A local user may have added files since the listing.
+        self.file_count = self.file_count.saturating_sub(count.unwrap_or(0));
     }
 
     fn put_directory(
@@ -361,6 +373,7 @@ impl LocalCopy {
         }
         let kind = self.move_into(&place, path, &name, false)?;
         self.receipts.add(&new, version);
+        self.file_count += 1;
         Ok(Some(kind))
     }
 
@@ -376,15 +389,16 @@ impl LocalCopy {
         let staging = &self.staging.files.root;
         let rename = || place.change(|directory, new| renameat(staging, name, directory, new));
         let Some(old) = &place.found else { return rename().map(|()| ChangeKind::Created) };
-        if !is_directory && !has_type(old, libc::S_IFDIR) {
-            rename()?;
+        let removed = if !is_directory && !has_type(old, libc::S_IFDIR) {
+            rename().map(|()| Some(1))?
         } else if place.change(|directory, new| exchange(staging, name, directory, new)).is_ok() {
-            self.staging.discard(name);
+            // The next comparison clears what stays.
+            self.staging.files.remove(Path::new(name)).unwrap_or_default()
         } else {
             // Not every file system can exchange names.
-            self.files.remove(path)?;
-            rename()?;
-        }
+            self.files.remove(path).and_then(|removed| rename().map(|()| removed))?
+        };
+        self.count_removed(removed);
         self.receipts.remove(old);
         Ok(ChangeKind::Changed)
     }

@@ -23,6 +23,8 @@ const GROUP_MAX: u64 = BACKLOG_MAX / 2;
 
 pub(super) enum Order {
     Survey(Source, oneshot::Sender<Result<Listing, Failure>>),
+    /// Lists the copy, which otherwise waits for a server.
+    CountFiles,
     Stage(Staging),
     Publish(Vec<Step>),
     /// All steps of the comparison were sent.
@@ -43,6 +45,7 @@ pub(super) struct Progress {
     pub done: u64,
     pub problems: Problems,
     pub is_complete: bool,
+    pub file_count: Option<usize>,
 }
 
 pub struct Disk {
@@ -137,6 +140,7 @@ impl Worker {
             report.send_replace(Progress {
                 done,
                 problems: self.copy.problems(),
+                file_count: Some(self.copy.file_count),
                 is_complete: self.copy.is_complete(),
             });
         }
@@ -155,6 +159,7 @@ impl Worker {
                 // The follower may have lost its connection meanwhile.
                 let _ = reply.send(self.copy.survey(source));
             }
+            Order::CountFiles => drop(self.copy.list()),
             Order::NoteCompared => self.is_compared = true,
             Order::NoteSuccess(publications) if publications == self.publications => {
                 self.copy.note_command_succeeded();

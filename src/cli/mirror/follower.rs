@@ -155,6 +155,7 @@ impl Follower<'_> {
             if let Some(problem) = self.connect().await? {
                 return Ok(vec![problem]);
             }
+            self.status.note_connected(&self.session.client);
             let Err(stop) = self.follow().await;
             match stop {
                 Stop::Again if self.ended_plans < UNFINISHED_MAX => self.ended_plans += 1,

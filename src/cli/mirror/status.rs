@@ -15,6 +15,7 @@ use znodefs::program::service_manager;
 
 use super::failures::Problems;
 use crate::cli::failure::print_message;
+use crate::cli::setup::machine::now;
 
 /// The time before a report that the servers have rejected is written again.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(5 * 60);
@@ -67,7 +68,11 @@ impl Trouble {
 pub(super) struct Health {
     /// Why the copy is behind, with the session that has found it; `None` until that is known.
     copy: Option<(SessionId, Problems)>,
+    /// In seconds since 1970. A mirror is behind from its start until it has compared.
+    pub behind_since: Option<u64>,
     pub command: CommandHealth,
+    /// Why the port of the metrics is not open.
+    pub port: Option<String>,
     pub client: Option<Client>,
     is_ready: bool,
     /// The problems since the copy was last up to date. Each is printed once.
@@ -78,7 +83,10 @@ impl Health {
     fn problems(&self) -> Vec<String> {
         let summary = self.copy.as_ref().and_then(|(_, problems)| problems.summary.as_ref());
         let behind = summary.map(|summary| format!("behind: {summary}"));
-        [behind, self.command.trouble.map(Trouble::describe)].into_iter().flatten().collect()
+        [behind, self.command.trouble.map(Trouble::describe), self.port.clone()]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     fn is_up_to_date(&self) -> bool {
@@ -109,7 +117,11 @@ pub struct Status {
 impl Status {
     /// A service with a complete copy is ready at once, so that no boot waits for the network.
     pub fn new(path: &str, is_complete: bool) -> Status {
-        let health = Health { is_ready: is_complete, ..Health::default() };
+        let health = Health {
+            is_ready: is_complete,
+            behind_since: Some(now().cast_unsigned()),
+            ..Health::default()
+        };
         match is_complete {
             true => service_manager::ready_with(&health.line()),
             false => service_manager::status(&health.line()),
@@ -126,12 +138,16 @@ impl Status {
             if health.is_up_to_date() && !std::mem::take(&mut health.printed).is_empty() {
                 print_message(&format!("{}: the copy is up to date", self.path));
             }
-            let now = shown(health);
-            if now != before {
-                service_manager::status(&now.0);
+            let after = shown(health);
+            if after != before {
+                service_manager::status(&after.0);
             }
-            now != before
+            after != before
         });
+    }
+
+    pub(super) fn note_connected(&self, client: &Client) {
+        self.update(|health| health.client = Some(client.clone()));
     }
 
     pub(super) fn note_complete(&self) {
@@ -169,6 +185,8 @@ impl Status {
             for line in lines.iter().filter(|line| printed.insert((*line).clone())) {
                 print_message(&format!("{}: the copy is behind: {line}", self.path));
             }
+            let since = health.behind_since.unwrap_or_else(|| now().cast_unsigned());
+            health.behind_since = copy.1.summary.is_some().then_some(since);
             (health.client, health.copy) = (Some(client.clone()), Some(copy));
         });
     }

@@ -1,11 +1,33 @@
 //! Commands that fail, and how an operator learns of trouble.
 
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
+use znodefs_tests::binaries::source_directory;
 use znodefs_tests::deadline::pause;
-use znodefs_tests::{Znoded, wait_until};
+use znodefs_tests::{Znoded, free_port, wait_until};
 
 use crate::world::{LIMIT, Service, World};
+
+fn metrics(port: u16) -> Option<String> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").ok()?;
+    let mut text = String::new();
+    stream.read_to_string(&mut text).ok().map(|_| text)
+}
+
+fn metric(port: u16, name: &str) -> Option<u64> {
+    let (text, start) = (metrics(port)?, format!("znodefs_mirror_{name}{{"));
+    text.lines().find(|line| line.starts_with(&start))?.rsplit(' ').next()?.parse().ok()
+}
+
+#[track_caller]
+pub fn wait_for_metrics(port: u16, expected: &[(&str, u64)]) {
+    let has_all = || expected.iter().all(|(name, value)| metric(port, name) == Some(*value));
+    wait_until(&format!("the metrics are {expected:?}"), LIMIT, has_all);
+}
 
 #[track_caller]
 fn wait_until_listed(world: &World, problem: &str) {
@@ -78,4 +100,41 @@ fn a_mirror_whose_connections_are_too_short_is_behind() {
         mirror.log_text().contains("behind: comparisons keep being interrupted")
     });
     mirror.wait_for_log("the copy is up to date");
+}
+
+#[test]
+fn metrics_wait_for_their_port_and_match_the_guide() {
+    let server = Znoded::start();
+    let mut world = World::of(&server);
+    world.write("mkdir d; touch d/f; ln -s d link");
+    world.sh(r#"mkdir $'a"\n'; ln -s a* copy"#).ok();
+    world.copy = world.directory.join("a\"\n");
+    let port = free_port();
+    let occupant = TcpListener::bind(("127.0.0.1", port)).unwrap();
+    let options = format!("--metrics 127.0.0.1:{port} --exec test ! -e copy/broken");
+    let mut mirror = world.mirror(&options);
+    wait_until_listed(&world, "cannot serve metrics");
+    drop(occupant);
+    wait_for_metrics(port, &[("connected", 1), ("behind", 0), ("command_failed", 0), ("files", 2)]);
+    wait_until("all is well", LIMIT, || world.sh("znode ensemble mounts").code == 0);
+    world.write("touch broken");
+    wait_for_metrics(port, &[("behind_since_seconds", 0), ("command_failed", 1), ("files", 3)]);
+    world.proxy.cut();
+    let cut_off = [("connected", 0), ("behind", 1), ("command_failed", 1), ("files", 3)];
+    wait_for_metrics(port, &cut_off);
+    assert!(metric(port, "behind_since_seconds") > Some(1_700_000_000));
+    mirror.kill();
+    let _mirror = world.start(&options);
+    wait_for_metrics(port, &cut_off);
+
+    let text = metrics(port).unwrap();
+    assert!(text.contains(r#"/a\"\\n"} 3"#), "{text}");
+    let read = |file| fs::read_to_string(source_directory().join("docs").join(file)).unwrap();
+    let names = |text: String| -> Vec<String> {
+        let words = text.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+        words.filter_map(|word| Some(word.strip_prefix("znodefs_mirror_")?.into())).collect()
+    };
+    let (served, guide) = (names(text), read("monitoring.md"));
+    served.iter().for_each(|name| assert!(guide.contains(&format!("`{name}`")), "{name}"));
+    assert!(names(read("prometheus/alerts.yml")).iter().all(|name| served.contains(name)));
 }

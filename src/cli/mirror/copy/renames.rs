@@ -88,6 +88,7 @@ impl LocalCopy {
         self.receipts.add(&stat, version);
         let Some(replaced) = &new.found else { return Ok(ChangeKind::Created) };
         self.receipts.remove(replaced);
+        self.count_removed(Some(1));
         Ok(ChangeKind::Changed)
     }
 }

@@ -103,9 +103,10 @@ impl Subtree {
         Ok(Place { directory, name, found })
     }
 
-    /// Removes a path with all that is below it. Returns whether it existed.
-    pub fn remove(&self, path: &Path) -> nix::Result<bool> {
-        let mut existed = false;
+    /// Removes a path with all that is below it. Returns the number of files and links among that;
+    /// `None` if it did not exist.
+    pub fn remove(&self, path: &Path) -> nix::Result<Option<usize>> {
+        let mut count = None;
         // Each path with whether its entries are removed. Recursion could exhaust the stack.
         let mut stack = vec![(path.to_owned(), false)];
         while let Some((path, is_emptied)) = stack.pop() {
@@ -118,7 +119,7 @@ impl Subtree {
                 place => place?,
             };
             let Some(found) = &place.found else { continue };
-            existed = true;
+            *count.get_or_insert(0) += usize::from(!has_type(found, libc::S_IFDIR));
             let flags = match has_type(found, libc::S_IFDIR) {
                 true => UnlinkatFlags::RemoveDir,
                 false => UnlinkatFlags::NoRemoveDir,
@@ -133,6 +134,6 @@ impl Subtree {
                 Err(error) => return Err(error),
             }
         }
-        Ok(existed)
+        Ok(count)
     }
 }
