@@ -1,6 +1,8 @@
 //! Seeded random changes through a mount, while the mirror is cut off and killed, and a reader checks
 //! each file that it finds.
 
+mod events;
+
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
@@ -9,8 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use znodefs_tests::deadline::pause;
-use znodefs_tests::{DebianZooKeeper, Random, Server, Znoded, number_in};
+use znodefs_tests::{DebianZooKeeper, Random, Server, Znoded, free_port, number_in};
 
+use crate::health::wait_for_metrics;
 use crate::order::SetOnDrop;
 use crate::world::{OWN, World, wait_until_equal};
 
@@ -82,7 +85,9 @@ fn ends_equal(server: &dyn Server) {
     let mut random = Random::announced();
     let world = World::of(server);
     let (root, is_over) = (world.mount.join("app"), &AtomicBool::new(false));
-    let mut mirror = world.mirror("");
+    let port = free_port();
+    let options = &format!("--metrics 127.0.0.1:{port}");
+    let mut mirror = world.mirror(options);
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
             let mut checked = 0;
@@ -104,13 +109,15 @@ fn ends_equal(server: &dyn Server) {
                     1..=3 => world.proxy.mend(),
                     4 | 5 => {
                         mirror.kill();
-                        mirror = world.start("");
+                        mirror = world.start(options);
                     }
                     _ => {}
                 }
             }
             world.proxy.mend();
             wait_until_equal(&world.copy, &root);
+            let files = world.write("find . ! -type d").lines().count();
+            wait_for_metrics(port, &[("files", files as u64)]);
             assert!(!mirror.log_text().contains("cannot"), "{}", mirror.log_text());
         }
         drop(end);
