@@ -85,13 +85,10 @@ impl Failures {
         self.forget(&step.path);
         let obstacle = match &step.action {
             Action::Install { target: Some(target), .. } => {
-                self.within(target).find_map(|(path, reason)| match reason {
-                    Reason::Write(_) | Reason::Incomplete(_) => {
-                        Some(Reason::Incomplete(path.clone()))
-                    }
-                    Reason::Skipped => Some(Reason::Skipped),
-                    _ => None,
-                })
+                let is_missing =
+                    |it: &Reason| matches!(it, Reason::Write(_) | Reason::Incomplete(_));
+                let missing = self.within(target).find(|(_, reason)| is_missing(reason));
+                missing.map(|(path, _)| Reason::Incomplete(path.clone()))
             }
             Action::Remove(loss) => (self.old_links.iter())
                 .find(|(_, target)| step.path.starts_with(target) || target.starts_with(&step.path))
@@ -118,7 +115,10 @@ impl Failures {
         if !std::mem::take(&mut self.has_moved_link) {
             return Vec::new();
         }
-        let is_free = |reason: &Reason| matches!(reason, Reason::Linked(link) if !self.old_links.contains_key(link));
+        let is_free = |reason: &Reason| match reason {
+            Reason::Linked(link) => !self.old_links.contains_key(link),
+            _ => false,
+        };
         let paths = self.reasons.iter().rev().filter(|(_, reason)| is_free(reason));
         paths
             .map(|(path, _)| Step {

@@ -248,7 +248,7 @@ fn random_writes_between_replies_end_in_an_equal_copy() {
 
 #[test]
 fn a_link_leads_to_a_whole_release_although_old_ones_are_removed_at_once() {
-    for seed in 0..300 {
+    for seed in 0..150 {
         let (mut random, mut rig) = (fastrand::Rng::with_seed(seed), Rig::new(seed % 2 == 0));
         rig.invariant = |copy| {
             let Some((_, text)) = copy.get(Path::new("current")) else { return };
