@@ -208,6 +208,17 @@ maintenance() {
 }
 
 has_result() { [[ $(curl --noproxy '*' --silent 127.0.0.1:9090/api/v1/query --data-urlencode "query=$1") = *'"value"'* ]]; }
+fires() { within 120 has_result "ALERTS{alertname='$1', alertstate='firing'}"; }
+
+start_prometheus() {
+    cp docs/prometheus/alerts.yml "$machines"
+    {
+        echo 'global: { scrape_interval: 3s, evaluation_interval: 3s }'
+        sed -n '/^```yaml/,/^```/{/^```/!p}' docs/administration.md
+    } >"$machines/prometheus.yml"
+    env --chdir "$machines" prometheus --config.file prometheus.yml --storage.tsdb.path data \
+        --web.listen-address 127.0.0.1:9090 &>"$machines/prometheus.log" &
+}
 
 monitoring() {
     local host query
@@ -221,13 +232,7 @@ monitoring() {
     within 60 admin ensemble mounts "$prod"
     within 30 shows web1 $unit 'connected to'
     within 30 on zk1 'systemctl status znoded | grep -E "Status: .(leader|follower|standalone)"'
-    cp docs/prometheus/alerts.yml "$machines"
-    {
-        echo 'global: { scrape_interval: 3s, evaluation_interval: 3s }'
-        sed -n '/^```yaml/,/^```/{/^```/!p}' docs/administration.md
-    } >"$machines/prometheus.yml"
-    env --chdir "$machines" prometheus --config.file prometheus.yml --storage.tsdb.path data \
-        --web.listen-address 127.0.0.1:9090 &>"$machines/prometheus.log" &
+    start_prometheus
     within 90 has_result 'sum(znodefs_mount_connected) == 2 and on () server_state'
     on web2 'curl --silent 127.0.0.1:7001/metrics' | promtool check metrics
     grep -oP '"expr": "\K[^"]*znodefs_mount[^"]*' docs/prometheus/dashboard.json | while read -r query; do
@@ -236,9 +241,8 @@ monitoring() {
     shut_down web2
     { admin ensemble mounts "$prod" 2>&1 || true; } | grep 'web2 .* no mount'
     shut_down "${replicas[@]}"
-    for query in Down Disconnected; do
-        within 120 has_result "ALERTS{alertname='ZnodefsMount$query', alertstate='firing'}"
-    done
+    fires ZnodefsMountDown
+    fires ZnodefsMountDisconnected
 }
 
 fleet() {

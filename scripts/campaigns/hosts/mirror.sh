@@ -7,6 +7,7 @@ copier=znode-mirror@fleet
 # logs_in KEY
 logs_in() { on web2 "ssh -i /share/$1 -o BatchMode=yes -o StrictHostKeyChecking=no -o LogLevel=error app@127.0.0.1 true"; }
 is_refused() { { logs_in "$1" 2>&1 || true; } | grep -q 'Permission denied'; }
+is_listed_with() { { admin ensemble mounts "$prod" 2>&1 || true; } | grep "web2 .*$1"; }
 serves() { [ "$(curl --noproxy '*' --silent --max-time 5 --user "ann:$1" --output /dev/null --write-out '%{http_code}' http://web2/)" = "$2" ]; }
 
 copy_is_obeyed() {
@@ -47,6 +48,20 @@ END
     admin ensemble mounts "$prod" | grep 'web2 .*(mirror of /fleet)'
 }
 
+change_group() {
+    step "web2 gets a group, which then is the only reader, and the printed modes admit sshd"
+    admin ensemble add "$prod" web2 --group web >/dev/null
+    join web2
+    admin access /fleet --read web --write ops
+    within 30 is_refused first
+    on web2 'test -s /var/lib/znode-mirror/fleet/keys/app'
+    grep '^chmod' docs/mirror.md | on web1
+    on web1 'chmod 444 /mnt/zk/fleet/passwords'
+    copy_is_obeyed
+    admin access /fleet --read all --write ops
+    within 30 shows web2 $copier 'up to date'
+}
+
 boot_without_replicas() {
     step "web2 reboots while all replicas are down, and all three work from the copy"
     shut_down "${replicas[@]}" web2
@@ -75,6 +90,51 @@ revoke_key() {
     within 30 serves s3cret 403
 }
 
+break_nginx() {
+    step "a broken file of nginx shows in the status, in the list and in Prometheus"
+    start_prometheus
+    within 90 has_result 'znodefs_mirror_behind == 0 and znodefs_mirror_command_failed == 0 and znodefs_mirror_files == 4'
+    on web2 'curl --silent 127.0.0.1:7002/metrics' | promtool check metrics
+    on web1 'echo broken >/mnt/zk/fleet/nginx/deny.conf'
+    within 30 shows web2 $copier 'the command failed'
+    within 30 is_listed_with 'the command failed'
+    serves s3cret 403
+    cut_off "${replicas[@]}"
+    fires ZnodefsMirrorCommandFails
+    fires ZnodefsMirrorBehind
+    reconnect "${replicas[@]}"
+    shut_down web2
+    fires ZnodefsMirrorDown
+
+    step "after a boot with that file, its fix starts nginx"
+    power_on web2
+    within 120 on web2 systemctl is-active multi-user.target
+    within 60 shows web2 $copier 'the command failed'
+    serves s3cret 000
+    within 120 on web1 'rm -f /mnt/zk/fleet/nginx/deny.conf'
+    within 60 serves s3cret 200
+    within 30 shows web2 $copier 'up to date'
+    within 30 has_result 'absent(ALERTS{job="znodefs-mirrors"})'
+}
+
+stop_nginx() {
+    step "a masked nginx stays down, and one that is starting gets a change"
+    on web2 'systemctl --quiet mask --now nginx'
+    on web1 'touch /mnt/zk/fleet/nginx/deny.conf'
+    within 30 shows web2 $copier 'the command failed'
+    serves s3cret 000
+    on web2 <<'END'
+mkdir /etc/systemd/system/nginx.service.d
+printf '[Service]\nExecStartPost=sleep 8\n' >/etc/systemd/system/nginx.service.d/slow.conf
+systemctl --quiet unmask nginx
+systemctl --no-block start nginx
+END
+    within 30 serves s3cret 200
+    on web1 'echo "deny all;" >/mnt/zk/fleet/nginx/deny.conf'
+    within 60 serves s3cret 403
+    within 30 shows web2 $copier 'up to date'
+}
+
 upgrade_copier() {
     local before
     step "an upgrade restarts the mirror, and a removal keeps the copy"
@@ -89,7 +149,10 @@ upgrade_copier() {
 
 mirror() {
     set_up_copy
+    change_group
     boot_without_replicas
     revoke_key
+    break_nginx
+    stop_nginx
     upgrade_copier
 }
