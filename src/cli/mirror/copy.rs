@@ -7,7 +7,7 @@ mod staging;
 mod state;
 mod subtree;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Read;
@@ -231,7 +231,7 @@ impl LocalCopy {
         self.staging.sync(steps.iter().filter_map(Step::staged));
         let (mut changes, mut directories) = (Vec::new(), BTreeSet::new());
         let has_command = self.has_command;
-        let mut note = |(kind, step): Change| {
+        let note = |(kind, step): Change| {
             if directories.len() <= SINGLE_SYNCS_MAX {
                 directories.extend(step.path.parent().map(Path::to_owned));
                 let is_directory = matches!(step.action, Action::Directory(_));
@@ -239,21 +239,7 @@ impl LocalCopy {
             }
             changes.extend(has_command.then_some((kind, step)));
         };
-        let mut steps = VecDeque::from(steps);
-        while let Some(step) = steps.pop_front() {
-            match self.take(&step, &mut note) {
-                Ok(None) => {}
-                Ok(Some(kind)) => note((kind, step)),
-                Err(reason) => {
-                    let old_target = self.target_of(&step.path);
-                    self.failures.add(step.path.clone(), reason, old_target);
-                    self.note_unwritten(step);
-                }
-            }
-            if steps.is_empty() {
-                steps.extend(self.failures.take_retries());
-            }
-        }
+        self.take_all(steps.into(), note);
         let synced = match directories.len() > SINGLE_SYNCS_MAX {
             true => syncfs(&self.files.root),
             // One that cannot be opened was removed by a later step.
@@ -264,6 +250,41 @@ impl LocalCopy {
         }
         self.receipts.flush(&self.state);
         changes
+    }
+
+    fn take_all(&mut self, mut steps: VecDeque<Step>, mut note: impl FnMut(Change)) {
+        // The staged files of a new directory can take the room that it needs. They fail with it,
+        // so it gets a second attempt before the removals, which may move old files into it.
+        let mut directories = BTreeMap::new();
+        while let Some(step) = steps.pop_front() {
+            directories.remove(&step.path);
+            if let Action::Remove(_) = step.action {
+                for directory in std::mem::take(&mut directories).into_values() {
+                    self.attempt(directory, &mut note);
+                }
+            }
+            let directory = matches!(step.action, Action::Directory(_)).then(|| step.clone());
+            self.attempt(step, &mut note);
+            if let Some(step) = directory.filter(|it| self.failures.is_delayed(&it.path)) {
+                directories.insert(step.path.clone(), step);
+            }
+            if steps.is_empty() {
+                steps.extend(self.failures.take_retries());
+            }
+        }
+    }
+
+    /// Takes one step, and records its result.
+    fn attempt(&mut self, step: Step, mut note: impl FnMut(Change)) {
+        match self.take(&step, &mut note) {
+            Ok(None) => {}
+            Ok(Some(kind)) => note((kind, step)),
+            Err(reason) => {
+                let old_target = self.target_of(&step.path);
+                self.failures.add(step.path.clone(), reason, old_target);
+                self.note_unwritten(step);
+            }
+        }
     }
 
     fn target_of(&self, link: &Path) -> Option<Box<Path>> {

@@ -132,12 +132,17 @@ impl Failures {
     /// Records a failure. `old_target` is that of the link that stays at the path, if any.
     pub fn add(&mut self, path: Arc<Path>, reason: Reason, old_target: Option<Box<Path>>) {
         self.old_links.extend(old_target.map(|target| (path.clone(), target)));
-        self.reasons.insert(path, reason);
+        // An entry whose directory is missing has failed for the reason of the directory.
+        let is_orphan =
+            matches!(reason, Reason::Write(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP));
+        let above = path.parent().and_then(|parent| self.reasons.get(parent));
+        let cause = above.filter(|it| is_orphan && it.is_temporary()).cloned();
+        self.reasons.insert(path, cause.unwrap_or(reason));
     }
 
-    /// Returns whether a path, or a directory above it, has a temporary failure.
+    /// Returns whether a path has a temporary failure.
     pub fn is_delayed(&self, path: &Path) -> bool {
-        path.ancestors().filter_map(|it| self.reasons.get(it)).any(Reason::is_temporary)
+        self.reasons.get(path).is_some_and(Reason::is_temporary)
     }
 
     pub fn has_temporary(&self) -> bool {

@@ -52,6 +52,21 @@ fn a_rename_needs_no_room() {
 }
 
 #[test]
+fn a_directory_that_does_not_fit_twice_is_renamed() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let mut world = World::of(&server);
+    let _disk = world.use_disk(|path| SmallDisk::with_inodes(path, 24));
+    world.write("mkdir -p d/deep; for n in $(seq 12); do echo $n > d/deep/$n; done");
+    world.sh("znode mirror --once /app copy").ok();
+    world.write("mv d e");
+    world.sh("znode mirror --once /app copy").ok();
+    world.wait_until_equal();
+}
+
+#[test]
 fn an_old_name_stays_until_the_new_one_has_room_and_other_removals_arrive() {
     if !Feature::Tmpfs.is_available() {
         return;
