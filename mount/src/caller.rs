@@ -14,7 +14,7 @@
 //! | `mkdir -p`, `install` | that a creation in an area is not a lock | `ops/area.rs` |
 //! | `tar`, or `O_NOCTTY` in the call | that `O_NONBLOCK` does not mean `@seq` | `ops/create.rs` |
 //! | `mkdir` or `ln` below a shell | whom a lock without a PID fences | `ops/area/taker.rs` |
-//! | `rm`, `rmdir`, `unlink`, and their operands | that a lost lock is given back | `caller/system_call.rs` |
+//! | `rm`, `rmdir`, `unlink`, and their operands | that a lost lock is given back | `caller/system_call.rs`, `caller/program.rs` |
 //! | `rm -r` with the directory open | the same for a lock directory | `ops/lifetimes.rs` |
 //! | a shell with a descriptor from 10 up | that its child has only moved its output | `caller/output.rs` |
 //! | the program, or the script behind `mkdir` or `sudo` | names in locks, logs and problems | `caller/locks.rs`, `locks/refusals.rs` |

@@ -73,6 +73,22 @@ impl Caller {
         self.command() == "rm" && !has_option(&self.arguments(), &['r', 'R'], "recursive")
     }
 
+    /// Returns whether the caller is a command such as `rmdir name/tmp`, whose operands only pass
+    /// through a name.
+    pub(crate) fn removes_only_below(self, name: &str) -> bool {
+        if !matches!(&*self.command(), "rm" | "rmdir" | "unlink") {
+            return false;
+        }
+        let depth =
+            |path: &String| path.trim_end_matches('/').rsplit('/').position(|it| it == name);
+        self.arguments().iter().skip(1).filter_map(depth).min() > Some(0)
+    }
+
+    /// Returns whether the caller is `rm -f`, which does not report a missing file.
+    pub(crate) fn removes_silently(self) -> bool {
+        self.command() == "rm" && has_option(&self.arguments(), &['f'], "force")
+    }
+
     /// Returns whether the caller is a shell. Uses the command line, which begins with the
     /// interpreter, since `comm` is the script's name.
     pub(crate) fn is_shell(self) -> bool {

@@ -23,22 +23,43 @@ use crate::ops::lookup::LookupReply;
 use crate::tree::Shape;
 
 /// Returns whether a holder's `LOOKUP` of its lost lock may be the only sign of a cleanup.
-async fn is_cleanup(fs: &Filesystem, caller: Caller, found: &Result<LookupReply>) -> bool {
+async fn is_cleanup(
+    fs: &Filesystem,
+    caller: Caller,
+    (area, name): (u64, &OsStr),
+    found: &Result<LookupReply>,
+) -> bool {
+    let name = name.to_string_lossy().into_owned();
     let processes = &fs.locks.processes;
     match found {
         // If the next holder's lock is private, `[ -d L ]` is false too.
         Err(it) if it.errno() == Errno::ENOENT || it.code() == Some(ErrorCode::NoAuth) => {
-            // `touch L` and `mkdir L` begin with a lookup whose result the program does not see.
+            // `touch L`, `mkdir L` and `rm -f L/tmp` do not show the result of their lookup.
+            let is_silent = move |it: Caller| it.removes_silently() && it.removes_only_below(&name);
             !inspect(processes, move |it| it.writes_at_path(caller.thread)).await
+                && !caller.inspect(is_silent).await
         }
-        // In a sticky area, the kernel itself refuses the removal of another user's lock.
+        // The kernel itself refuses to remove the files in another user's lock, and in a sticky
+        // area the lock too.
         Ok(LookupReply { attributes, .. }) if ![0, attributes.uid].contains(&caller.uid) => {
+            let operand = name.clone();
+            if inspect(processes, move |it| it.is_removing(caller.thread, &operand)).await {
+                return true;
+            }
             let is_directory = attributes.kind == FileType::Directory;
             let removal = if is_directory { RemovalCall::Rmdir } else { RemovalCall::Unlink };
-            inspect(processes, move |it| it.removal_call(caller.thread)).await == Some(removal)
+            is_sticky(fs, area)
+                && inspect(processes, move |it| it.removal_call(caller.thread)).await
+                    == Some(removal)
+                && !caller.inspect(move |it| it.removes_only_below(&name)).await
         }
         _ => false,
     }
+}
+
+fn is_sticky(fs: &Filesystem, directory: u64) -> bool {
+    let Ok(directory) = fs.cache.inode(directory) else { return false };
+    u32::from(fs.access.ownership(&directory.znode.acl, true).permissions) & libc::S_ISVTX != 0
 }
 
 /// Records a `LOOKUP` with which a holder cleans up its lost lock.
@@ -57,7 +78,7 @@ pub(crate) async fn note_lookup(
     if fs.tree.is_connected() {
         let _ = Box::pin(fs.locks.verify()).await;
     }
-    if has_fence(fs, &path) && Box::pin(is_cleanup(fs, caller, found)).await {
+    if has_fence(fs, &path) && Box::pin(is_cleanup(fs, caller, name, found)).await {
         let lost = Box::pin(fences_at(fs, caller, &path)).await;
         fs.locks.registry().looked_up.extend(lost);
     }

@@ -73,6 +73,32 @@ fn a_worker_gets_its_next_job_if_a_sticky_area_stops_its_cleanup() {
     assert_eq!(worker.code(), 0);
 }
 
+#[test]
+fn removing_another_users_lock_is_a_cleanup_and_removing_a_name_in_it_is_not() {
+    if !Feature::Root.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let [_, there] = hosts(&server);
+    let here = server.mount(&["-o", "allow_other"]);
+    for (mode, remove) in
+        [("1777", "rmdir"), ("0777", r#"python3 -c "import os, sys; os.rmdir(sys.argv[1])""#)]
+    {
+        here.sh(&format!("chmod {mode} run")).ok();
+        let script = format!(
+            "cd run; L=job{mode} exec setpriv --reuid=65534 --clear-groups bash -c '
+            mkdir $L && echo held; until [ -e $L.taken ]; do sleep 0.05; done
+            {remove} $L/tmp; rm -rf $L/f; mkdir $L.inner && exit 2
+            rm -rf $L; mkdir $L.next && touch out; exit $?'"
+        );
+        let mut worker = Background::start(&here, &script);
+        worker.wait_for("held");
+        let take = "znode rm -r /$L; sync -d .; mkdir -m 755 $L; touch $L/f $L.taken";
+        there.sh(&format!("L=run/job{mode}; {take}")).ok();
+        assert_eq!(worker.code(), 0, "{mode}");
+    }
+}
+
 /// Commands that take a lock of each type, at the path that follows.
 const TAKE: [&str; 3] = ["mkdir", "echo $$ >", "ln -s $$"];
 
@@ -92,7 +118,7 @@ fn a_holder_that_was_not_told_of_its_loss_cannot_write() {
     let hosts = hosts(&server);
     for take in TAKE {
         let check = format!("{take} $THERE/$L; sync -d .; stat $L || exit; ls -l run");
-        for look in [&check, "touch $L; date >> $L; date >| $L/progress"] {
+        for look in [&check, "touch $L; date >> $L; date >| $L/progress", "rm -f $L/tmp"] {
             let steps = format!("{look}; {take} $L.inner; sed -i s/a/b/ run/data");
             assert!(!writes_after(&hosts, take, &steps), "{steps}");
         }
