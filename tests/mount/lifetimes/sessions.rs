@@ -76,7 +76,7 @@ fn a_lost_lock_that_is_given_back_is_no_problem() {
         echo ip > web1@eph; set -C; : > f@eph
         trap 'rmdir early; echo tried' USR1
         trap 'rmdir a b@eph n-0000000000 taken; [ -d c ] && rmdir c; rm -rf e f; cat web1
-            echo cleaned' USR2
+            touch -c kept; rm -f kept/tmp; echo cleaned' USR2
         echo ready; while :; do sleep 0.05; done";
     let mut holder = Background::start(&world.mount, script);
     holder.wait_for("ready");

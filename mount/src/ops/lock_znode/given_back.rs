@@ -33,6 +33,13 @@ pub(crate) fn note_failed_removal(fs: &Filesystem, name: (u64, &OsStr)) {
 pub(crate) async fn note_lookup(fs: &Filesystem, caller: Caller, name: (u64, &OsStr)) {
     let Some(path) = missed_path(fs, name) else { return };
     let (thread, name) = (caller.thread, name.1.to_string_lossy().into_owned());
+    // A heartbeat such as `touch L`, and `rm L/tmp`, show that the program still wants `L`.
+    let operand = name.clone();
+    if inspect(&fs.locks.processes, move |it| it.writes_at_path(thread)).await
+        || caller.inspect(move |it| it.removes_only_below(&operand)).await
+    {
+        return;
+    }
     let removes = inspect(&fs.locks.processes, move |it| {
         it.removal_call(thread).is_some() || it.is_removing(thread, &name)
     });
