@@ -4,6 +4,7 @@
 //! A file that has kept its whole old value is refused only once, as Linux reports a writeback
 //! error once. Otherwise `mv f f.1 && gen > f` would never write it again.
 
+use std::collections::HashSet;
 use std::num::NonZeroUsize;
 
 use lru::LruCache;
@@ -41,6 +42,20 @@ impl Gap {
     /// Ignores the inode, which a take-over may not keep. The path identifies the file.
     fn is_of(&self, writer: Opening) -> bool {
         (self.writer.thread, self.writer.time) == (writer.thread, writer.time)
+    }
+
+    /// Returns what the next mount process must refuse. The format has no field for `state`.
+    fn for_successor(self, open: &HashSet<Opening>) -> Option<Gap> {
+        match self.state {
+            // Without a writer, any successful commit ends the gap.
+            State::Rewriting => {
+                (!self.is_whole).then_some(Gap { writer: Opening::default(), ..self })
+            }
+            // The writer may go on, and 0.7 recognizes it only with its inode.
+            _ if open.contains(&self.writer) => Some(Gap { is_whole: false, ..self }),
+            State::Refusing => Some(self),
+            State::Reported => None,
+        }
     }
 }
 
@@ -124,9 +139,11 @@ impl IncompleteFiles {
         }
     }
 
-    pub(crate) fn save(&self) -> Vec<(String, v6::Gap)> {
-        let refusing = self.0.iter().rev().filter(|(_, gap)| gap.state == State::Refusing);
-        refusing.map(|(path, gap)| (path.clone(), gap.to_saved())).collect()
+    /// Saves the gaps. `open` are the open files.
+    pub(crate) fn save(&self, open: &HashSet<Opening>) -> Vec<(String, v6::Gap)> {
+        let gaps = self.0.iter().rev();
+        gaps.filter_map(|(path, gap)| Some((path.clone(), gap.for_successor(open)?.to_saved())))
+            .collect()
     }
 
     pub(crate) fn load(&mut self, saved: Vec<(String, v6::Gap)>) {

@@ -120,3 +120,26 @@ fn a_file_that_has_kept_its_old_value_is_refused_once() {
         assert_eq!(mount.sh("cat f.1; mv q/f f.1; cat f.1").output(), "older\nold\n", "{loss}");
     }
 }
+
+#[test]
+fn a_file_that_is_open_at_a_take_over_stays_refused_unless_it_is_written_again() {
+    let server = Znoded::configured("enforceQuota=true\n", "");
+    let znode = format!("{} --servers {}", binary("znode").display(), server.address());
+    let mut mount = server.mount(&[]).with_shell(|shell| shell.variable("Z", znode));
+    mount.sh("mkdir q; $Z quota set /q --hard-bytes 8; touch f").ok();
+    for (before, after, code) in [
+        ("exec 3> q/t; date | dd conv=fsync >&3", ":", 1),
+        ("date >> q/t; exec 3> q/t", "date >&3", 1),
+        ("date >> q/t; exec 3> q/t; echo new >&3", ":", 0),
+    ] {
+        let script = format!(
+            "echo old > q/t; {before}; echo ready; until [ -e go ]; do sleep 0.05; done
+            {after}; exec 3>&-; rm go; mv q/t f || mv q/t f"
+        );
+        let mut writer = Background::start(&mount, &script);
+        writer.wait_for("ready");
+        mount.take_over(&[&server.address()]);
+        mount.sh(": > go").ok();
+        assert_eq!(writer.code(), code, "{before}");
+    }
+}
