@@ -31,30 +31,36 @@ async fn is_cleanup(
 ) -> bool {
     let name = name.to_string_lossy().into_owned();
     let processes = &fs.locks.processes;
-    match found {
-        // If the next holder's lock is private, `[ -d L ]` is false too.
-        Err(it) if it.errno() == Errno::ENOENT || it.code() == Some(ErrorCode::NoAuth) => {
+    // The system calls that end with this lookup if they remove the lock.
+    let stopped: &[RemovalCall] = match found {
+        Err(it) if it.errno() == Errno::ENOENT => {
             // `touch L`, `mkdir L` and `rm -f L/tmp` do not show the result of their lookup.
             let is_silent = move |it: Caller| it.removes_silently() && it.removes_only_below(&name);
-            !inspect(processes, move |it| it.writes_at_path(caller.thread)).await
-                && !caller.inspect(is_silent).await
+            return !inspect(processes, move |it| it.writes_at_path(caller.thread)).await
+                && !caller.inspect(is_silent).await;
+        }
+        // The next holder's lock is private.
+        Err(it) if it.code() == Some(ErrorCode::NoAuth) => {
+            &[RemovalCall::Rmdir, RemovalCall::Unlink]
         }
         // The kernel itself refuses to remove the files in another user's lock, and in a sticky
         // area the lock too.
         Ok(LookupReply { attributes, .. }) if ![0, attributes.uid].contains(&caller.uid) => {
-            let operand = name.clone();
-            if inspect(processes, move |it| it.is_removing(caller.thread, &operand)).await {
-                return true;
+            match attributes.kind {
+                _ if !is_sticky(fs, area) => &[],
+                FileType::Directory => &[RemovalCall::Rmdir],
+                _ => &[RemovalCall::Unlink],
             }
-            let is_directory = attributes.kind == FileType::Directory;
-            let removal = if is_directory { RemovalCall::Rmdir } else { RemovalCall::Unlink };
-            is_sticky(fs, area)
-                && inspect(processes, move |it| it.removal_call(caller.thread)).await
-                    == Some(removal)
-                && !caller.inspect(move |it| it.removes_only_below(&name)).await
         }
-        _ => false,
+        _ => return false,
+    };
+    let operand = name.clone();
+    if inspect(processes, move |it| it.is_removing(caller.thread, &operand)).await {
+        return true;
     }
+    let call = inspect(processes, move |it| it.removal_call(caller.thread)).await;
+    call.is_some_and(|call| stopped.contains(&call))
+        && !caller.inspect(move |it| it.removes_only_below(&name)).await
 }
 
 fn is_sticky(fs: &Filesystem, directory: u64) -> bool {

@@ -44,12 +44,13 @@ fn a_worker_that_cleans_up_gets_its_next_job() {
 }
 
 #[test]
-fn a_worker_gets_its_next_job_if_the_next_holders_lock_is_private() {
+fn only_an_attempt_to_remove_the_next_holders_private_lock_frees_a_worker() {
     let server = Znoded::start();
     let [here, _] = hosts(&server);
     let script = "mkdir run/job; znode rm -r /run/job
         znode create --acl ip:192.0.2.1:cdrwa /run/job || exit; sync -d .
-        [ -d run/job ] && exit 1; mkdir run/next && touch out; exit $?";
+        ls -l run; [ -d run/job ] && exit 1; mkdir run/inner && exit 2
+        rmdir run/job; mkdir run/next && touch out; exit $?";
     here.sh(script).ok();
 }
 
