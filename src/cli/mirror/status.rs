@@ -207,11 +207,12 @@ impl Status {
                     let health = published.borrow_and_update();
                     (health.copy.as_ref().and(health.client.clone()), health.problems())
                 };
-                let mut pause = Duration::MAX;
+                // A short outage changes no problem, so nothing announces its end.
+                let mut pause = OUTAGE_PAUSE;
                 if let Some(client) = client
                     && client.state() == SessionState::Connected
                 {
-                    report.problems = problems;
+                    (report.problems, pause) = (problems, Duration::MAX);
                     if let Err(error) = report.clone().store(&client, client.session_id()).await {
                         tracing::debug!(%error, "cannot report this mirror to the servers");
                         pause = if error.is_outage() { OUTAGE_PAUSE } else { REFUSAL_PAUSE };

@@ -71,6 +71,21 @@ fn a_broken_command_stops_no_copying_and_shows_until_a_run_succeeds() {
 }
 
 #[test]
+fn a_command_that_fails_during_a_short_outage_is_listed() {
+    let server = Znoded::start();
+    let world = World::of(&server);
+    let mirror = world.mirror("--exec sh -c 'until [ -e end ]; do sleep 0.1; done; exit 3'");
+    wait_until("it is listed", LIMIT, || {
+        world.sh("znode ensemble mounts").stdout.contains("mirror of")
+    });
+    world.proxy.cut();
+    world.sh("touch end").ok();
+    mirror.wait_for_log("failed with exit status 3");
+    world.proxy.mend();
+    wait_until_listed(&world, "the command failed");
+}
+
+#[test]
 #[ignore = "waits a minute"]
 fn a_command_that_hangs_is_reported_and_not_killed() {
     let server = Znoded::start();
