@@ -53,8 +53,8 @@ Examples:
   znode mirror /nginx /etc/nginx/fleet --exec nginx -s reload
 
 CMD gets the environment that 'znode watch --help' lists, with a line for each changed file, and
-ZNODE_MIRROR_DIR. It does not run if the copy was up to date. If it fails or cannot start, the mirror
-reports that and continues, and runs it again after the next change or start.
+ZNODE_MIRROR_DIR. It does not run if the copy was up to date. If it fails or cannot start, the
+mirror reports that and continues, and runs it again after the next change or start.
 
 Exit status: 0 if --once has updated the whole copy; 1 on failure; 69 if --once cannot run CMD; 2 on
 usage errors.")]
