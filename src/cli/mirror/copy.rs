@@ -298,10 +298,10 @@ impl LocalCopy {
         step: &Step,
         note: impl FnOnce(Change),
     ) -> Result<Option<ChangeKind>, Reason> {
-        let new_name = self.unwritten.forget(&step.path);
+        let known = self.unwritten.forget(&step.path);
         self.failures.begin(step)?;
-        if let Action::Remove(Loss::Deleted(zxid)) = step.action
-            && let Some(arrival) = self.move_or_hold(&step.path, zxid, new_name.as_deref())?
+        if let Action::Remove(Loss::Deleted(deletion)) = step.action
+            && let Some(arrival) = self.move_or_hold(&step.path, deletion, known)?
         {
             note(arrival);
             return Ok(Some(ChangeKind::Deleted));

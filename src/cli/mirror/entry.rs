@@ -91,10 +91,17 @@ pub enum Action {
 /// Why an entry is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// Its znode was deleted, in this transaction if an event has named it.
-    Deleted(Option<Zxid>),
+    /// Its znode was deleted. The details are known only from an event.
+    Deleted(Option<Deletion>),
     /// The host may no longer read its znode.
     Denied,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Deletion {
+    pub zxid: Zxid,
+    /// Whether the znode had a value that the mirror never fetched.
+    pub is_unfetched: bool,
 }
 
 /// What decides modes and owners besides the ACL.

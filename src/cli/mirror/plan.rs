@@ -22,7 +22,9 @@ use znodefs::wire::filter::HIDDEN_CHILD;
 use znodefs::wire::{EventType, Request, Response, WatchedEvent};
 use znodefs::{Acl, ErrorCode, Stat, Zxid, path};
 
-use super::entry::{Action, Attributes, Entry, Listing, Loss, Step, Version, Viewer, link_target};
+use super::entry::{
+    Action, Attributes, Deletion, Entry, Listing, Loss, Step, Version, Viewer, link_target,
+};
 use schedule::{Position, Schedule, Timing};
 
 /// The greatest number of requests in flight.
@@ -62,6 +64,8 @@ struct Planned {
     czxid: Option<Zxid>,
     /// Whether it is a directory whatever happens to its children.
     is_settled: bool,
+    /// Whether an event has announced a value that is not fetched yet.
+    is_unfetched: bool,
     /// The positions of the step that gave it its type, and of its last step.
     created: Position,
     changed: Position,
@@ -96,8 +100,8 @@ pub struct Plan {
     is_root: bool,
     viewer: Viewer,
     entries: BTreeMap<Arc<Path>, Planned>,
-    /// The entries whose znodes are deleted, with the transaction, until they are examined.
-    deleted: HashMap<PathBuf, Zxid>,
+    /// The entries whose znodes are deleted, until they are examined.
+    deleted: HashMap<PathBuf, Deletion>,
     /// The znodes whose ACL is wanted or requested, with their `since`. A further event needs no
     /// further job, because it precedes the reply.
     wanted: HashMap<Arc<str>, Zxid>,
@@ -121,7 +125,14 @@ impl Plan {
     /// Begins the comparison with the entries of a copy. The watch must be set.
     pub fn new(top: &str, is_root: bool, viewer: Viewer, copy: Listing, last_zxid: Zxid) -> Plan {
         let (created, changed) = Default::default();
-        let planned = |entry| Planned { entry, czxid: None, is_settled: false, created, changed };
+        let planned = |entry| Planned {
+            entry,
+            czxid: None,
+            is_settled: false,
+            is_unfetched: false,
+            created,
+            changed,
+        };
         let mut plan = Plan {
             top: top.into(),
             is_root,
@@ -196,8 +207,12 @@ impl Plan {
             let is_write =
                 matches!(event.event_type, EventType::NodeCreated | EventType::NodeDataChanged);
             self.schedule.links.event(&local, !is_write);
-            if event.event_type == EventType::NodeDeleted && self.entries.contains_key(&*local) {
-                self.deleted.extend(event.zxid.map(|zxid| (local, zxid)));
+            if let Some(planned) = self.entries.get_mut(&*local) {
+                planned.is_unfetched |= is_write;
+                if let (EventType::NodeDeleted, Some(zxid)) = (event.event_type, event.zxid) {
+                    self.deleted
+                        .insert(local, Deletion { zxid, is_unfetched: planned.is_unfetched });
+                }
             }
             self.examine(&event.path, since);
         }
@@ -376,7 +391,7 @@ impl Plan {
         }
         let old = self.entries.get(local).copied();
         if let Some(planned) = self.entries.get_mut(local).filter(|it| it.entry == entry) {
-            (planned.czxid, planned.is_settled) = (czxid, is_settled);
+            (planned.czxid, planned.is_settled, planned.is_unfetched) = (czxid, is_settled, false);
             return;
         }
         let was_directory = old.is_some_and(|it| it.entry.attributes.kind == FileKind::Directory);
@@ -397,7 +412,10 @@ impl Plan {
         let created =
             old.filter(|_| was_directory && is_directory).map_or(changed, |it| it.created);
         let path: Arc<Path> = local.into();
-        self.entries.insert(path.clone(), Planned { entry, czxid, is_settled, created, changed });
+        self.entries.insert(
+            path.clone(),
+            Planned { entry, czxid, is_settled, is_unfetched: false, created, changed },
+        );
         let action = self.stage(local, entry, stat.czxid, data.unwrap_or_default());
         let step = Step { path, action, zxid: Some(zxid) };
         self.schedule.add(step, Timing { since, earliest, position: changed });

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use znodefs::Zxid;
 
-use super::entry::{Attributes, Step};
+use super::entry::{Attributes, Deletion, Step};
 
 /// Identifies the data of a file or the text of a link.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +53,15 @@ impl File {
     }
 }
 
+/// What earlier steps have found out about a path.
+#[derive(Default)]
+pub struct Known {
+    /// The new name for which its file stayed.
+    new_name: Option<Arc<Path>>,
+    /// Its newer contents, which had no room.
+    contents: Option<Fingerprint>,
+}
+
 #[derive(Default)]
 pub struct Unwritten {
     files: HashMap<Arc<Path>, File>,
@@ -84,15 +93,16 @@ impl Unwritten {
         self.files.insert(file.step.path.clone(), file);
     }
 
-    /// Forgets a path for which another step is taken. Returns the new name that it stayed for.
-    pub fn forget(&mut self, path: &Path) -> Option<Arc<Path>> {
+    /// Forgets a path for which another step is taken.
+    pub fn forget(&mut self, path: &Path) -> Known {
         if self.files.is_empty() && self.new_names.is_empty() {
-            return None;
+            return Known::default();
         }
-        for entry in self.files.remove(path).iter().flat_map(File::index_entries) {
+        let file = self.files.remove(path);
+        for entry in file.iter().flat_map(File::index_entries) {
             self.index.remove(&entry);
         }
-        self.new_names.remove(path)
+        Known { new_name: self.new_names.remove(path), contents: file.map(|it| it.contents) }
     }
 
     /// Prefers a file with the name of `old`, as in a renamed directory.
@@ -112,21 +122,40 @@ impl Unwritten {
         self.find(Key::Contents(contents?), old)
     }
 
-    /// Returns the new name for which a file must stay, and remembers it. `deleted` is the
-    /// transaction of its deletion, and `known` the result of [`forget`](Self::forget).
+    /// Returns the file to which a transaction may have renamed `old`. `znode import --prune` also
+    /// creates and deletes in one transaction, so only a write may explain other contents.
+    fn renamed_in(
+        &self,
+        deletion: Deletion,
+        old: &Path,
+        contents: Option<Fingerprint>,
+    ) -> Option<&File> {
+        let equal = self.with_contents(old, contents).filter(|new| new.czxid == deletion.zxid);
+        equal.or_else(|| {
+            let new = self.find(Key::Created(deletion.zxid), old)?;
+            let is_written = deletion.is_unfetched || new.step.zxid > Some(new.czxid);
+            (is_written || Some(new.contents) == contents).then_some(new)
+        })
+    }
+
+    /// Returns the new name for which a file must stay, and remembers it. `known` is the result of
+    /// [`forget`](Self::forget).
     pub fn hold(
         &mut self,
         old: &Arc<Path>,
         contents: Option<Fingerprint>,
-        deleted: Option<Zxid>,
-        known: Option<&Path>,
+        deleted: Option<Deletion>,
+        known: Known,
     ) -> Option<Arc<Path>> {
-        let same_transaction = deleted.and_then(|zxid| self.find(Key::Created(zxid), old));
-        // Unrelated files can be equal, above all empty ones, and `rm` must not wait for them.
-        let equal = self.with_contents(old, contents).filter(|new| {
-            name(&new.step.path) == name(old) || deleted.is_none() && new.contents.length > 0
-        });
-        let candidates = [known.and_then(|new| self.files.get(new)), same_transaction, equal];
+        let contents = known.contents.or(contents);
+        let found = match deleted {
+            Some(deletion) => self.renamed_in(deletion, old, contents),
+            // Unrelated files can be equal, above all empty ones, and `rm` must not wait for them.
+            None => self
+                .with_contents(old, contents)
+                .filter(|new| name(&new.step.path) == name(old) || new.contents.length > 0),
+        };
+        let candidates = [known.new_name.and_then(|new| self.files.get(&new)), found];
         let new = candidates.into_iter().flatten().find(|new| new.is_new)?.step.path.clone();
         self.new_names.insert(old.clone(), new.clone());
         Some(new)

@@ -101,6 +101,37 @@ fn an_old_name_stays_until_the_new_one_has_room_and_other_removals_arrive() {
 }
 
 #[test]
+fn a_deletion_that_only_resembles_a_rename_does_not_wait_for_room() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let mut world = World::of(&server);
+    let disk = world.use_disk(|path| SmallDisk::mount(path, 1));
+    world.write(
+        "mkdir keys backup ../new; for f in a b key keys/old ../new/new; do echo $f > $f; done",
+    );
+    let mirror = world.mirror("");
+    world.catch_up();
+    disk.fill();
+    // No block becomes free.
+    let _open = ["key", "keys/old"].map(|it| fs::File::open(world.copy.join(it)).unwrap());
+    let gone = |name: &str| wait_until(name, LIMIT, || !world.copy.join(name).exists());
+    world.sh("znode export /new | znode import --prune /app/keys").ok();
+    gone("keys/old");
+    // The mirror fetches the last value of `a`, but not that of `b`.
+    world.write("echo more >> a");
+    mirror.wait_for_log("copy/a': No space left on device");
+    world.proxy.fall_silent();
+    world.write("mv a c; echo more >> b; mv b d; install -m 600 key backup/; rm key");
+    world.proxy.speak();
+    gone("key");
+    world.write("rm count");
+    gone("count");
+    assert_eq!(world.sh("cat copy/a copy/b").ok(), "a\nb\n");
+}
+
+#[test]
 fn a_first_copy_without_room_is_not_ready_and_runs_no_command() {
     if !Feature::Tmpfs.is_available() {
         return;

@@ -7,13 +7,12 @@ use nix::errno::Errno;
 use nix::fcntl::renameat;
 use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
-use znodefs::Zxid;
 
 use super::subtree::{Place, has_type, stat_in};
 use super::{Change, LocalCopy, advance_mtime, contents};
-use crate::cli::mirror::entry::{Action, Attributes, Step};
+use crate::cli::mirror::entry::{Action, Attributes, Deletion, Step};
 use crate::cli::mirror::failures::Reason;
-use crate::cli::mirror::unwritten::{File, Fingerprint};
+use crate::cli::mirror::unwritten::{File, Fingerprint, Known};
 use crate::cli::watch::watched_tree::ChangeKind;
 
 impl LocalCopy {
@@ -42,8 +41,8 @@ impl LocalCopy {
     pub(super) fn move_or_hold(
         &mut self,
         path: &Arc<Path>,
-        deleted: Option<Zxid>,
-        known: Option<&Path>,
+        deleted: Option<Deletion>,
+        known: Known,
     ) -> Result<Option<Change>, Reason> {
         if self.unwritten.is_empty() {
             return Ok(None);
