@@ -206,7 +206,7 @@ impl Plan {
         {
             let is_write =
                 matches!(event.event_type, EventType::NodeCreated | EventType::NodeDataChanged);
-            self.schedule.links.event(&local, !is_write);
+            self.schedule.links.event(&local, event.zxid, !is_write);
             if let Some(planned) = self.entries.get_mut(&*local) {
                 planned.is_unfetched |= is_write;
                 if let (EventType::NodeDeleted, Some(zxid)) = (event.event_type, event.zxid) {

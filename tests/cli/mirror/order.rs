@@ -81,6 +81,22 @@ pub fn check_release(link: &Path) {
 
 #[test]
 fn a_release_that_is_removed_during_a_comparison_gets_no_link() {
+    replace_release_during_comparison(|world, _, n| {
+        world.write(&format!("n={}; {RELEASE}", n + 10));
+    });
+}
+
+#[test]
+fn a_release_that_an_import_prunes_during_a_comparison_gets_no_link() {
+    replace_release_during_comparison(|world, server, n| {
+        let znode = format!("znode -s {}", server.address());
+        world
+            .sh(&format!("{znode} export /app | sed s/v{n}/v1{n}/ | {znode} import --prune /app"))
+            .ok();
+    });
+}
+
+fn replace_release_during_comparison(replace: impl Fn(&World, &dyn Server, u32)) {
     let server = Znoded::start();
     let world = World::of(&server);
     world.proxy.delay(Duration::from_millis(100));
@@ -91,7 +107,7 @@ fn a_release_that_is_removed_during_a_comparison_gets_no_link() {
         let has_link = || staged().flatten().any(|it| it.path().is_symlink());
         wait_until("it has fetched the link", LIMIT, || has_link() || once.exit_status().is_some());
         world.proxy.fall_silent();
-        world.write(&format!("n={}; {RELEASE}", n + 10));
+        replace(&world, &server, n);
         world.proxy.speak();
         while once.exit_status().is_none() {
             check_release(&world.copy.join("current"));

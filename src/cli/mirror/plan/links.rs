@@ -8,6 +8,8 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use znodefs::Zxid;
+
 use crate::cli::mirror::entry::{Action, Step};
 
 /// The links whose steps are held, by the numbers under which they are staged.
@@ -19,6 +21,10 @@ pub(super) struct HeldLinks {
     outdated: HashMap<Box<Path>, HashSet<u64>>,
     /// The outdated ones whose target has then lost a znode.
     broken: HashSet<u64>,
+    /// The transaction of the last event, and the paths at or below which it has caused a loss.
+    /// `znode import --prune` deletes a target before it changes the link.
+    zxid: Option<Zxid>,
+    pruned: HashSet<Box<Path>>,
 }
 
 impl HeldLinks {
@@ -29,13 +35,23 @@ impl HeldLinks {
     }
 
     /// Handles an event. After one that `is_loss`, the znode may be gone or unreadable.
-    pub(super) fn event(&mut self, path: &Path, is_loss: bool) {
+    pub(super) fn event(&mut self, path: &Path, zxid: Option<Zxid>, is_loss: bool) {
+        if std::mem::replace(&mut self.zxid, zxid) != zxid {
+            self.pruned = HashSet::new();
+        }
         if is_loss && !self.outdated.is_empty() {
             self.broken
                 .extend(path.ancestors().filter_map(|it| self.outdated.remove(it)).flatten());
         }
         if let Some((number, target)) = self.current.remove(path) {
-            self.outdated.entry(target).or_default().insert(number);
+            if self.pruned.contains(&target) {
+                self.broken.insert(number);
+            } else {
+                self.outdated.entry(target).or_default().insert(number);
+            }
+        }
+        if is_loss && zxid.is_some() && !self.current.is_empty() {
+            self.pruned.extend(path.ancestors().map(Box::from));
         }
     }
 
