@@ -41,7 +41,8 @@ async fn connect(host: &str) -> (Result<Transport, String>, io::Result<Transport
         let session = ServerConnection::new(Arc::new(config)).unwrap();
         server.start_tls(session.into()).await.map(|()| server)
     };
-    tokio::join!(tls.connect(host, client), accepted)
+    let (connected, accepted) = tokio::join!(tls.connect(host, client), accepted);
+    (connected.map_err(|failure| failure.reason), accepted)
 }
 
 /// Sends `data` and returns what the other end sends until `data.len()` bytes have arrived.
