@@ -26,6 +26,7 @@ impl Driver {
 
     /// Reports, and disconnects clients whose leases have ended, if that is due. Called in each turn.
     pub(super) fn maintain_leases(&mut self) -> CoreResult {
+        #[allow(clippy::redundant_closure, reason = "a variant is not generic over its lifetime")]
         self.tell_leases_with_voters(|voters| Event::Voters(voters));
         if self.shared.config.is_member() {
             let tick = Event::Tick(self.replica.clients());
