@@ -190,9 +190,11 @@ fn reports_renew_a_session_until_it_expires_which_ends_its_lease_at_once() {
     }
     assert_eq!(connection.renewed.get(), LeaseStart::Unlimited);
 
-    // Its end is not committed yet.
-    core.now.monotonic_ms += 20_000;
-    core.replica.tick(core.now, &mut core.effects);
+    // One leap would count as a pause of the replica. The session's end stays uncommitted.
+    for _ in 0..20 {
+        core.now.monotonic_ms += 1_000;
+        core.replica.tick(core.now, &mut core.effects);
+    }
     assert_eq!(core.replica.renew_sessions(&report), [session_id, unknown]);
     assert_eq!(connection.renewed.get(), LeaseStart::Unconfirmed);
 }
