@@ -36,6 +36,9 @@ pub(crate) enum Act {
     CreatedIn,
     /// Like `CreatedIn`, for lookups in a directory that the thread has just created.
     CreatedDirectory,
+    /// The thread's `LOOKUP` was the first to find its lost lock in this area gone, and the next may
+    /// belong to the same system call. A wrong guess keeps a fence until the lock is given back.
+    MissedLock,
 }
 
 /// The last act of each kind by thread.

@@ -52,9 +52,10 @@ pub(crate) async fn lookup(
         Some(entry(fs, &mut view, &inode))
     };
     let request = || request_entry(fs, caller, parent, name);
+    let began = fs.tree.now();
     let found = fs.tree.or_known(retry_if_renamed(fs, parent, request), known).await;
     given_back::note_lookup(fs, caller, (parent, name)).await;
-    area::note_lookup(fs, caller, (parent, name), &found).await;
+    area::note_lookup(fs, caller, (parent, name), began, &found).await;
     if found.as_ref().is_err_and(|failure| failure.errno() == Errno::ENOENT)
         && let Some(placeholder) = find_lock_placeholder(fs, caller, (parent, name)).await
     {

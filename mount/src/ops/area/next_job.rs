@@ -7,11 +7,13 @@
 //! believes that it still has `L`. A cleanup goes on to a removal then, which ends the fence.
 
 use std::ffi::OsStr;
+use std::time::Duration;
 
 use fuser::{Errno, FileType};
 use znodefs::{ErrorCode, path};
 
 use super::{is_area, takes_lock};
+use crate::cache::recent::Act;
 use crate::caller::Caller;
 use crate::caller::processes::{RemovalCall, inspect};
 use crate::failure::Result;
@@ -73,6 +75,7 @@ pub(crate) async fn note_lookup(
     fs: &Filesystem,
     caller: Caller,
     name: (u64, &OsStr),
+    began: Duration,
     found: &Result<LookupReply>,
 ) {
     if fs.locks.registry().fenced().next().is_none() || !is_area(fs, name.0) {
@@ -84,9 +87,35 @@ pub(crate) async fn note_lookup(
     if fs.tree.is_connected() {
         let _ = Box::pin(fs.locks.verify()).await;
     }
-    if has_fence(fs, &path) && Box::pin(is_cleanup(fs, caller, name, found)).await {
-        let lost = Box::pin(fences_at(fs, caller, &path)).await;
-        fs.locks.registry().looked_up.extend(lost);
+    if has_fence(fs, &path) {
+        Box::pin(note_result(fs, caller, (name, &path), began, found)).await;
+    }
+}
+
+/// If the revalidation of a dentry fails, the kernel looks the name up again, and the program sees only
+/// that result. So a lookup that finds the next holder's lock takes back the miss just before it.
+async fn note_result(
+    fs: &Filesystem,
+    caller: Caller,
+    (name, path): ((u64, &OsStr), &str),
+    began: Duration,
+    found: &Result<LookupReply>,
+) {
+    let thread = caller.thread;
+    let follows_miss = fs.recent.take(thread, Act::MissedLock, name.0, began).is_some();
+    if is_cleanup(fs, caller, name, found).await {
+        for lost in fences_at(fs, caller, path).await {
+            let is_first = fs.locks.registry().looked_up.insert(lost);
+            if is_first && found.is_err() {
+                fs.recent.record(thread, Act::MissedLock, name.0, fs.cache.moment(), fs.tree.now());
+            }
+        }
+    } else if follows_miss
+        && found.is_ok()
+        && !inspect(&fs.locks.processes, move |it| it.writes_at_path(thread)).await
+    {
+        let lost = fences_at(fs, caller, path).await;
+        fs.locks.registry().looked_up.retain(|id| !lost.contains(id));
     }
 }
 

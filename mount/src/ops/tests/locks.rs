@@ -186,3 +186,27 @@ async fn the_removal_of_an_ended_lock_spares_the_next_holder() {
         assert_eq!((removed.is_ok(), owner), (false, Some(THEIRS)), "renames: {is_rename}");
     }
 }
+
+/// In one stat(2), the revalidation of a dentry misses the lost lock, and the lookup finds the next.
+/// After two misses, the program has seen one.
+#[tokio::test]
+async fn a_miss_that_only_the_kernel_sees_is_not_a_cleanup() {
+    for (misses, expected) in [(1, Err(Errno::ESTALE)), (2, Ok(()))] {
+        let mount = Mount::new();
+        let acl = znodefs::metadata::as_lock_area(&Acl::open(), &Default::default());
+        mount.tree.create_with("/run", None, CreateMode::Persistent, acl);
+        let (fs, area) = (&mount.filesystem, mount.inode("/run").await);
+        let holder = Caller { thread: std::process::id(), ..ROOT_USER };
+        let [lock, inner] =
+            ["l", "inner"].map(|it| format!("{it}@pid={},container", holder.thread));
+        fs.mkdir(holder, area, lock.as_ref(), 0o755).await.unwrap();
+        mount.tree.delete(HOLDER);
+        mount.tree.delete("/run/l");
+        for _ in 0..misses {
+            assert_eq!(fs.lookup(holder, area, "l".as_ref()).await.err(), Some(Errno::ENOENT));
+        }
+        take_in_area(&mount.tree);
+        fs.lookup(holder, area, "l".as_ref()).await.unwrap();
+        assert_eq!(fs.mkdir(holder, area, inner.as_ref(), 0o755).await.map(drop), expected);
+    }
+}
