@@ -19,7 +19,7 @@ use mount::Level;
 use network::Latency;
 use replica::log::{Detail, Log};
 use replica::mutation::Mutation;
-use replica::plan::{Limits, Plan};
+use replica::plan::{FIRST_MARGINS_SEED, Limits, Plan};
 use replica::report::{Counts, describe, run};
 use replica::world::World;
 use znodefs_core::mutation::Mutation as CoreMutation;
@@ -69,9 +69,15 @@ fn invariants_hold_for_a_fixed_set_of_seeds() {
         total.read_only_refusals,
         total.read_only_turned_away,
         total.read_only_returns,
-        total.margins_judged,
     ];
     assert!(!tried.contains(&0), "{total:#?}");
+}
+
+#[test]
+fn nothing_is_given_up_without_need() {
+    for seed in (FIRST_MARGINS_SEED..).step_by(7).take(6) {
+        assert!(total_of(seed..seed + 1, SHORT).margins_judged > 0, "seed {seed}");
+    }
 }
 
 #[test]

@@ -14,6 +14,10 @@ use crate::random::Random;
 /// The simulated time with faults in microseconds.
 const DURATION_US: u64 = 60_000_000;
 
+/// From this seed on, every seventh has [`Margins`]. The tests need all lower ones to meet each kind of
+/// fault.
+pub const FIRST_MARGINS_SEED: u64 = 40;
+
 /// The limits of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -198,7 +202,9 @@ impl Plan {
         match self.seed % 7 {
             _ if self.limits.faults == 0 => self,
             2 | 6 => self.with_episodes(),
-            5 if !self.limits.small => self.with_episodes().with_margins(),
+            5 if !self.limits.small && self.seed >= FIRST_MARGINS_SEED => {
+                self.with_episodes().with_margins()
+            }
             _ => self,
         }
     }
