@@ -1,8 +1,9 @@
 //! TLS for clients: start with [`ClientTls`]. rustls runs the protocol. OpenSSL validates
-//! certificates, and supplies the algorithms that ring lacks. Servers share the hidden items.
+//! certificates, and supplies the algorithms that rustls lacks. Servers share the hidden items.
 
 #[doc(hidden)]
 pub mod certificate;
+mod crypto;
 #[doc(hidden)]
 pub mod errors;
 mod fast_path;
@@ -22,7 +23,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, Error, InconsistentKeys};
@@ -33,6 +33,7 @@ use errors::ConnectionFailure;
 pub use store::{KeyPassword, TlsError};
 #[doc(hidden)]
 pub use {
+    crypto::provider,
     holder::{groups_of, issuer_of, key_id, revocable, role_of},
     signature::certified_key,
     store::StoreFile,
@@ -209,16 +210,6 @@ pub fn server_name(host: &str) -> Option<ServerName<'static>> {
         Ok(address) => Some(ServerName::from(address)),
         Err(_) => ServerName::try_from(host.trim_end_matches('.').to_string()).ok(),
     }
-}
-
-/// Returns the ciphers and key exchanges for connections with certificates.
-#[doc(hidden)]
-#[allow(deprecated, reason = "ring has no post-quantum key exchange, which docs/tls.md says")]
-pub fn provider() -> CryptoProvider {
-    let mut provider = rustls::crypto::ring::default_provider();
-    // In TLS 1.2, a server presents a certificate on P-521 only to clients that offer this group.
-    provider.kx_groups.push(rustls_openssl::kx_group::SECP521R1);
-    provider
 }
 
 /// Hashes the contents of the files. Skips pipes, which can be read only once.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::ALL_CIPHER_SUITES;
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
+use znodefs::tls::provider;
 
 /// The accepted versions and cipher suites.
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ impl Default for TlsProtocols {
         TlsProtocols {
             versions: vec![&TLS13, &TLS12],
             enabled_versions: None,
-            cipher_suites: ALL_CIPHER_SUITES.to_vec(),
+            cipher_suites: provider().cipher_suites,
         }
     }
 }
@@ -48,7 +48,7 @@ impl TlsProtocols {
     /// Returns a provider with only the accepted cipher suites.
     pub fn provider(&self) -> Arc<CryptoProvider> {
         let cipher_suites = self.cipher_suites.clone();
-        Arc::new(CryptoProvider { cipher_suites, ..znodefs::tls::provider() })
+        Arc::new(CryptoProvider { cipher_suites, ..provider() })
     }
 }
 
@@ -84,11 +84,12 @@ fn cipher_suites(list: &str) -> Result<Vec<SupportedCipherSuite>, String> {
     let name_of =
         |suite: &SupportedCipherSuite| format!("{:?}", suite.suite()).replacen("TLS13_", "TLS_", 1);
     let names: Vec<&str> = list.split(',').map(str::trim).collect();
-    let known = ALL_CIPHER_SUITES.iter().filter(|suite| names.contains(&name_of(suite).as_str()));
+    let all = provider().cipher_suites;
+    let known = all.iter().filter(|suite| names.contains(&name_of(suite).as_str()));
     let known: Vec<SupportedCipherSuite> = known.copied().collect();
     match known.is_empty() {
         true => {
-            let all: Vec<String> = ALL_CIPHER_SUITES.iter().map(name_of).collect();
+            let all: Vec<String> = all.iter().map(name_of).collect();
             Err(format!("expected some of {}", all.join(", ")))
         }
         false => Ok(known),

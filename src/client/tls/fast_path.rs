@@ -10,8 +10,8 @@ mod profile;
 use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use rustls::{DigitallySignedStruct, SignatureScheme};
 use webpki::EndEntityCert;
-use webpki::ring::ECDSA_P256_SHA256;
 
+use super::crypto::ECDSA_P256_SHA256;
 use super::verifier::Side;
 use profile::Profile;
 

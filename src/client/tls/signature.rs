@@ -1,5 +1,5 @@
 //! Makes and verifies the signatures of handshakes with OpenSSL, which has more kinds of keys than
-//! ring. No I/O.
+//! rustls. No I/O.
 
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ use rustls::{
 };
 
 use super::certificate::parse;
+use super::crypto::library;
 use super::fast_path;
 use super::store::Credentials;
 
@@ -151,8 +152,8 @@ fn unsupported_key() -> Error {
 
 /// Combines a private key with its certificates, and checks that they match.
 pub fn certified_key(Credentials { chain, key }: Credentials) -> Result<Arc<CertifiedKey>, Error> {
-    // Only ring reads Ed25519 keys in version 2 of PKCS #8.
-    let key = match rustls::crypto::ring::sign::any_supported_type(&key) {
+    // OpenSSL does not read Ed25519 keys in version 2 of PKCS #8.
+    let key = match library::sign::any_supported_type(&key) {
         Ok(key) => key,
         Err(_) => Arc::new(PrivateKey::load(&key)?),
     };
