@@ -53,12 +53,16 @@ struct Sites {
 
 impl Sites {
     fn start(servers: Servers, behind: u8) -> Option<Sites> {
+        Sites::start_with(servers, behind, TIMEOUTS)
+    }
+
+    fn start_with(servers: Servers, behind: u8, settings: &str) -> Option<Sites> {
         if !Feature::NarrowLinks.is_available() {
             return None;
         }
         let (network, link) = Network::with_narrow_link(&[1, 2, 3], behind);
         network.become_client();
-        let mut ensemble = Ensemble::configure_on(Some(network), 3, 0, TIMEOUTS);
+        let mut ensemble = Ensemble::configure_on(Some(network), 3, 0, settings);
         if servers == Servers::ZooKeeper {
             let Java { jars, mut options, .. } = ensemble.network()?.on(1, Java::default);
             options.extend(["-Dzookeeper.admin.enableServer=false".into(), "-cp".into(), jars]);
@@ -160,7 +164,10 @@ impl Sites {
 
 /// One client of a follower sends its values at once, and the leader has to pass them on twice.
 fn load_behind_a_distant_leader(values: usize) {
-    let Some(mut sites) = Sites::start(Servers::Znoded, DISTANT) else { return };
+    // Chance decides how TCP shares the link, so one follower can lag behind the other for most of the
+    // transfer. That limit is the subject of `voter_behind_a_full_link`. Silence counts as it does there.
+    let settings = "tickTime=2000\ninitLimit=10\nsyncLimit=30\nquorum.peerTimeout=10000\n";
+    let Some(mut sites) = Sites::start_with(Servers::Znoded, DISTANT, settings) else { return };
     sites.let_distant_member_lead(true);
     let holder = sites.holder(CLIENTS, &sites.ensemble.address(1), 1, "lock");
     let observer = sites.client(2);
