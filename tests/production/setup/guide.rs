@@ -14,6 +14,23 @@ use super::machines::Machines;
 const HOSTS: [&str; 12] =
     ["zk1", "zk2", "zk3", "zk4", "zk5", "zk6", "zk7", "web1", "web2", "db1", "vm1", "vm2"];
 
+/// The steps of `docs/undo.md` with the identity of a replica, which the page only mentions.
+const UNDO: &str = "```console
+web1$ rm -rf /mnt/zk/secrets
+zk1$ znoded history /etc/znodefs/zoo.cfg /secrets | cut -d ' ' -f 3-6
+0xd251e0a00000015  delete /secrets
+0xd251e0a00000014  delete /secrets/token
+0xd251e0900000012  create /secrets/token
+0xd251e0900000010  create /secrets
+zk1$ znoded backup /etc/znodefs/zoo.cfg before.znodefs --to 0xd251e0900000012
+…
+zk1$ znoded restore before.znodefs --path /secrets
+/secrets: restored as of transaction 0xd251e0900000012: 2 created, 0 reset, 0 deleted
+web1$ znode get /secrets/token
+s3cret
+```
+";
+
 struct Step<'a> {
     host: &'a str,
     command: &'a str,
@@ -107,9 +124,11 @@ fn the_page_on_production_works_as_printed() {
     let mirror = "setsid -f znode mirror --no-report --timeout 2s / /run/copy &>/run/copy.log";
     let start = |host| format!("```console\n{host}$ {mirror}\n```\n");
     let heading = "## Who may do what";
+    let (administration, undo) = (read("docs/administration.md"), "## Undo a mistake");
+    assert!(administration.contains(undo));
     let page = read("docs/production.md").replace(heading, &(start("web1") + &start("web2")))
         + &start("db1")
-        + &read("docs/administration.md");
+        + &administration.replace(undo, UNDO);
     let Some(machines) = Machines::boot(&HOSTS) else { return };
     follow(&machines, &page);
     machines.sh("web2", "znode get /secrets/token").fails("not permitted");
