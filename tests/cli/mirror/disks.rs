@@ -52,6 +52,25 @@ fn a_rename_needs_no_room() {
 }
 
 #[test]
+fn an_edit_with_a_backup_keeps_the_file_on_a_full_disk() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let mut world = World::of(&server);
+    let disk = world.use_disk(|path| SmallDisk::mount(path, 1));
+    world.write("echo old > f; touch flag");
+    let _mirror = world.mirror("");
+    world.catch_up();
+    disk.fill();
+    world.write("sed -i.bak s/old/new/ f; rm flag");
+    wait_until("the flag is gone", LIMIT, || !world.copy.join("flag").exists());
+    assert!(world.copy.join("f").exists());
+    disk.free();
+    world.wait_until_equal();
+}
+
+#[test]
 fn a_directory_that_does_not_fit_twice_is_renamed() {
     if !Feature::Tmpfs.is_available() {
         return;

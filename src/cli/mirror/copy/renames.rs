@@ -55,20 +55,23 @@ impl LocalCopy {
         }
         let is_short = self.unwritten.may_have_length(stat.st_size as usize);
         let contents = is_short.then(|| fingerprint(&old)).flatten();
+        let new_name = self.unwritten.hold(path, contents, deleted, known);
+        // `sed -i.bak` is about to create the old name again, which would have no room.
+        let may_return = deleted.is_some() && new_name.is_some();
         // A local user may have linked a file from outside the copy.
         let fits = |new: &&File| new.attributes == self.attributes(&stat) && stat.st_nlink == 1;
         let step =
             self.unwritten.with_contents(path, contents).filter(fits).map(|it| it.step.clone());
         if let Some(step) = step
+            && !may_return
             && let Ok(kind) = self.install_from(&old, &step)
         {
+            self.unwritten.forget(path);
             self.unwritten.forget(&step.path);
             self.failures.forget(&step.path);
             return Ok(Some((kind, step)));
         }
-        self.unwritten
-            .hold(path, contents, deleted, known)
-            .map_or(Ok(None), |new| Err(Reason::Renamed(new)))
+        new_name.map_or(Ok(None), |new| Err(Reason::Renamed(new)))
     }
 
     /// Takes a step with the file at `old` in place of a staged one.
