@@ -49,7 +49,7 @@ pub(crate) async fn guard<T>(
     let retaken = match mutation {
         _ if !left.is_empty() => left.first().map(|(_, requested)| requested.clone()),
         Mutation::Creates(parent, name, _) if area::is_area(fs, parent) => {
-            path_of(fs, (parent, name))
+            retaken_in_area(fs, caller, (parent, name)).await
         }
         Mutation::Creates(parent, name, _) | Mutation::OpensOrCreates(parent, name)
             if name.to_str().is_some_and(naming::has_suffix) =>
@@ -66,6 +66,15 @@ pub(crate) async fn guard<T>(
         Box::pin(give_back_if_lost(fs, caller, (parent, name))).await;
     }
     result
+}
+
+/// Returns the path of the lock that a creation in an area may take again. `mkdir -p L/tmp` takes
+/// none: it would make `L` a persistent directory.
+async fn retaken_in_area(fs: &Filesystem, caller: Caller, name: (u64, &OsStr)) -> Option<String> {
+    let path = path_of(fs, name)?;
+    let was_lock = fs.locks.registry().at(&path).next().is_some();
+    let has_suffix = name.1.to_str().is_some_and(naming::has_suffix);
+    (!was_lock || has_suffix || Box::pin(area::takes_lock(caller)).await).then_some(path)
 }
 
 pub(super) fn path_of(fs: &Filesystem, (parent, name): (u64, &OsStr)) -> Option<String> {

@@ -127,6 +127,19 @@ fn a_holder_that_was_not_told_of_its_loss_cannot_write() {
 }
 
 #[test]
+fn a_command_that_takes_no_lock_does_not_create_a_lost_one_again() {
+    let server = Znoded::start();
+    let hosts = hosts(&server);
+    for steps in ["mkdir -p $L/tmp", "install -D run/data $L/data"] {
+        assert!(!writes_after(&hosts, "mkdir", steps), "{steps}");
+    }
+    assert_eq!(hosts[0].sh("ls run").ok(), "data\n");
+    for steps in ["mkdir $L", "rm -rf $L; mkdir -p $L/tmp || exit"] {
+        assert!(writes_after(&hosts, "mkdir", steps), "{steps}");
+    }
+}
+
+#[test]
 fn only_a_lock_of_the_same_type_is_the_next_job() {
     let server = Znoded::start();
     let hosts = hosts(&server);
