@@ -32,30 +32,43 @@ async fn is_cleanup(
     found: &Result<LookupReply>,
 ) -> bool {
     let name = name.to_string_lossy().into_owned();
-    let processes = &fs.locks.processes;
-    // The system calls that end with this lookup if they remove the lock.
-    let stopped: &[RemovalCall] = match found {
-        Err(it) if it.errno() == Errno::ENOENT => {
-            // `touch L`, `mkdir L` and `rm -f L/tmp` do not show the result of their lookup.
-            let is_silent = move |it: Caller| it.removes_silently() && it.removes_only_below(&name);
-            return !inspect(processes, move |it| it.writes_at_path(caller.thread)).await
-                && !caller.inspect(is_silent).await;
-        }
+    match found {
+        Err(it) if it.errno() == Errno::ENOENT => learns_of_absence(fs, caller, name).await,
         // The next holder's lock is private.
         Err(it) if it.code() == Some(ErrorCode::NoAuth) => {
-            &[RemovalCall::Rmdir, RemovalCall::Unlink]
+            tries_to_remove(fs, caller, name, &[RemovalCall::Rmdir, RemovalCall::Unlink]).await
         }
         // The kernel itself refuses to remove the files in another user's lock, and in a sticky
         // area the lock too.
-        Ok(LookupReply { attributes, .. }) if ![0, attributes.uid].contains(&caller.uid) => {
-            match attributes.kind {
-                _ if !is_sticky(fs, area) => &[],
-                FileType::Directory => &[RemovalCall::Rmdir],
-                _ => &[RemovalCall::Unlink],
-            }
+        Ok(LookupReply { attributes, .. }) if caller.uid != 0 && caller.uid != attributes.uid => {
+            let stopped: &[RemovalCall] = match (is_sticky(fs, area), attributes.kind) {
+                (false, _) => &[],
+                (true, FileType::Directory) => &[RemovalCall::Rmdir],
+                (true, _) => &[RemovalCall::Unlink],
+            };
+            tries_to_remove(fs, caller, name, stopped).await
         }
-        _ => return false,
-    };
+        _ => false,
+    }
+}
+
+/// Returns whether a failed lookup tells the caller that the name is gone. `touch L`, `mkdir L` and
+/// `rm -f L/tmp` do not show that result.
+async fn learns_of_absence(fs: &Filesystem, caller: Caller, name: String) -> bool {
+    let is_silent = move |it: Caller| it.removes_silently() && it.removes_only_below(&name);
+    !inspect(&fs.locks.processes, move |it| it.writes_at_path(caller.thread)).await
+        && !caller.inspect(is_silent).await
+}
+
+/// Returns whether the caller's command or system call removes a name. `stopped` are the system
+/// calls of which the mount sees only the lookup.
+async fn tries_to_remove(
+    fs: &Filesystem,
+    caller: Caller,
+    name: String,
+    stopped: &[RemovalCall],
+) -> bool {
+    let processes = &fs.locks.processes;
     let operand = name.clone();
     if inspect(processes, move |it| it.is_removing(caller.thread, &operand)).await {
         return true;
