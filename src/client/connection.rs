@@ -363,11 +363,11 @@ impl ConnectionDriver {
                     return "switching to a server with a quorum".into();
                 }
                 better = found(&mut self.search) => {
-                    self.session.note_unacknowledged(stream.unacknowledged_bytes(), self.now());
+                    self.look_at_upload(&stream);
                     self.move_to(better, dialer)
                 }
                 () = &mut timer => {
-                    self.session.note_unacknowledged(stream.unacknowledged_bytes(), self.now());
+                    self.look_at_upload(&stream);
                     self.session.tick(self.start.elapsed(), &mut self.handler)
                 }
             };
@@ -436,6 +436,12 @@ impl ConnectionDriver {
         {
             let _ = established.send(Ok(()));
         }
+    }
+
+    fn look_at_upload(&mut self, stream: &Transport) {
+        let (in_socket, is_retransmitting) =
+            (stream.unacknowledged_bytes(), stream.is_retransmitting());
+        self.session.note_unacknowledged(in_socket, is_retransmitting, self.now());
     }
 
     /// Resets the timer only to an earlier time. Deadlines mostly move later, and waking up early

@@ -7,14 +7,11 @@
 //! - A ping precedes a long request. The upload does not explain why that ping has no reply, and so
 //!   counts only after it.
 //! - Only recent progress keeps the connection, since the server may freeze during the upload.
+//!   While TCP retransmits, the link is at fault and not the server, and a stall may be twice as long.
 
 use std::time::Duration;
 
 use super::ClientSession;
-
-/// The share of the session timeout for which an upload may stall, as for retransmissions. The reply
-/// to an idle client's ping may take as long.
-const STALLS_PER_TIMEOUT: u32 = 3;
 
 /// The length in bytes from which a request is long.
 const LONG_REQUEST: usize = 64 << 10;
@@ -28,6 +25,7 @@ pub(super) struct Upload {
     xid: i32,
     /// The bytes up to its end that the server's machine had not acknowledged at the last look.
     remaining: usize,
+    is_retransmitting: bool,
     looked_at: Duration,
 }
 
@@ -43,13 +41,19 @@ impl<T> ClientSession<T> {
     /// written to the socket and are not acknowledged yet.
     ///
     /// Later requests and pings do not count: the kernel of a hanging server acknowledges them too.
-    pub(crate) fn note_unacknowledged(&mut self, in_socket: usize, now: Duration) {
+    pub(crate) fn note_unacknowledged(
+        &mut self,
+        in_socket: usize,
+        is_retransmitting: bool,
+        now: Duration,
+    ) {
         let mut requests = self.in_flight.iter();
         let Some(oldest) = requests.next() else { return };
         let later: usize = requests.map(|request| request.frame.len()).sum();
         let unwritten: usize = self.outgoing.iter().map(|bytes| bytes.len()).sum();
         let remaining = (unwritten + in_socket).saturating_sub(later);
-        let before = self.upload.replace(Upload { xid: oldest.xid, remaining, looked_at: now });
+        let upload = Upload { xid: oldest.xid, remaining, is_retransmitting, looked_at: now };
+        let before = self.upload.replace(upload);
         let has_advanced = match before.filter(|before| before.xid == oldest.xid) {
             Some(before) if before.remaining == 0 => {
                 self.upload = Some(before);
@@ -75,7 +79,8 @@ impl<T> ClientSession<T> {
 
     /// Returns when to give the connection up.
     pub(super) fn dead_at(&self) -> Duration {
-        self.silent_at().max(self.last_progress + self.timeout / STALLS_PER_TIMEOUT)
+        let thirds = if self.upload.is_some_and(|upload| upload.is_retransmitting) { 2 } else { 1 };
+        self.silent_at().max(self.last_progress + self.timeout * thirds / 3)
     }
 
     /// Returns whether `incomplete`, the rest of the input, begins the reply to the oldest request.

@@ -114,6 +114,19 @@ impl Transport {
         usize::try_from(count).unwrap_or(0)
     }
 
+    /// Returns whether TCP is repeating bytes that the peer's machine has not acknowledged in time.
+    pub(crate) fn is_retransmitting(&self) -> bool {
+        // `tcpi_state`, `tcpi_ca_state` and `tcpi_retransmits` of `struct tcp_info`.
+        let mut info = [0_u8; 3];
+        let mut length = info.len() as libc::socklen_t;
+        let (socket, buffer) = (self.tcp.as_raw_fd(), info.as_mut_ptr().cast());
+        // SAFETY: the kernel writes at most `length` bytes, and the descriptor is open.
+        unsafe {
+            libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, buffer, &raw mut length)
+        };
+        info[2] > 0
+    }
+
     /// Returns whether the connection uses TLS.
     pub fn is_encrypted(&self) -> bool {
         self.tls.is_some()

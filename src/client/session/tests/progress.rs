@@ -15,7 +15,7 @@ fn uploading() -> (Harness, u32) {
 fn look(harness: &mut Harness, in_socket: usize) -> Result<(), String> {
     harness.sent_bytes();
     harness.now += SECOND;
-    harness.session.note_unacknowledged(in_socket, harness.now);
+    harness.session.note_unacknowledged(in_socket, false, harness.now);
     harness.session.tick(harness.now, &mut harness.recorder)
 }
 
@@ -40,6 +40,21 @@ fn an_upload_that_stops_loses_the_connection() {
     assert!(reason.contains("no data received"), "{reason}");
     harness.lose_connection();
     assert_eq!(harness.recorder.stream, ["Suspended"]);
+}
+
+#[test]
+fn an_upload_may_stall_twice_as_long_while_tcp_retransmits() {
+    for (is_retransmitting, seconds) in [(false, 2), (true, 4)] {
+        let (mut harness, _) = uploading();
+        (1..=5).for_each(|second| look(&mut harness, 10_000 - 1_000 * second).unwrap());
+        let given_up_after = (1..10).find(|_| {
+            harness.sent_bytes();
+            harness.now += SECOND;
+            harness.session.note_unacknowledged(5_000, is_retransmitting, harness.now);
+            harness.session.tick(harness.now, &mut harness.recorder).is_err()
+        });
+        assert_eq!(given_up_after, Some(seconds));
+    }
 }
 
 #[test]
@@ -72,7 +87,7 @@ fn given_up_at_ms(start_ms: u64, lives: bool, taken: impl Fn(u64) -> u64) -> u64
         }
         harness.session.outgoing.clear();
         let in_socket = 1_000_000_u64.saturating_sub(taken(now_ms.saturating_sub(start_ms)));
-        harness.session.note_unacknowledged(in_socket as usize, harness.now);
+        harness.session.note_unacknowledged(in_socket as usize, false, harness.now);
         if harness.session.tick(harness.now, &mut harness.recorder).is_err() {
             return now_ms;
         }
@@ -100,7 +115,7 @@ fn a_server_that_freezes_during_an_upload_is_left_within_two_thirds_of_the_timeo
 }
 
 #[test]
-fn an_upload_outlasts_retransmissions_whenever_it_begins() {
+fn an_upload_outlasts_short_stalls_whenever_it_begins() {
     for start_ms in (0..4_000).step_by(111) {
         let at_ms = given_up_at_ms(start_ms, true, |ms| ms / 1_600 * 1_600 * 125);
         assert!(at_ms >= start_ms + 10_000, "a write at {start_ms} ms: {at_ms} ms");
