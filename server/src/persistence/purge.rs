@@ -129,8 +129,9 @@ fn can_keep(data: &dyn Disk, log: &LogReader, oldest_kept: &SnapshotInfo, after:
     false
 }
 
-/// Returns whether the log's disk has room for the next two snapshots with the log between them, and
-/// for as much again as the surplus log after `zxid`.
+/// Returns whether the log's disk has room for the log up to the second next snapshot, and for as
+/// much again as the surplus log after `zxid`. One more snapshot must fit too: later ones take the
+/// space of those that are purged.
 fn has_room(data: &dyn Disk, log: &LogReader, zxid: Zxid) -> Result<bool, DiskError> {
     let (names, disk) = (snapshot_names(data)?, log.disk());
     let (Some((oldest, _)), Some((_, newest))) = (names.first(), names.last()) else {
@@ -142,7 +143,7 @@ fn has_room(data: &dyn Disk, log: &LogReader, zxid: Zxid) -> Result<bool, DiskEr
     // A segment is allocated as a whole.
     let growth = in_use.iter().copied().fold(log_per_snapshot, u64::max);
     let snapshot = if data.device() == disk.device() { data.length(newest)? } else { 0 };
-    let bytes = 2 * (snapshot + growth) + surplus.iter().sum::<u64>();
+    let bytes = snapshot + 2 * growth + surplus.iter().sum::<u64>();
     let files = (RESERVED_FILES + surplus.len()) as u64;
     Ok(bytes <= disk.free_space()? && disk.free_files().is_none_or(|free| files <= free))
 }

@@ -217,6 +217,20 @@ fn a_learner_that_is_given_up_takes_no_other_with_it() {
 }
 
 #[test]
+fn a_short_log_stays_for_a_learner_while_one_more_snapshot_fits() {
+    const SNAPSHOT: u64 = 1 << 20;
+    let disk = MemoryDisk::new(1);
+    let StorageParts { snapshots, reader, .. } = &sample(&disk);
+    reader.keep_after(vec![zxid(5)]);
+    purge(snapshots, reader, 1).unwrap();
+    disk.open(&snapshots.list().unwrap()[0].name).unwrap().set_length(SNAPSHOT).unwrap();
+    for (free, is_urgent) in [(SNAPSHOT * 3 / 2, false), (SNAPSHOT, true)] {
+        disk.set_capacity(Some(disk.used() + free));
+        assert_eq!(is_purge_urgent(snapshots, reader, 1, false).unwrap(), is_urgent, "{free}");
+    }
+}
+
+#[test]
 fn a_damaged_snapshot_does_not_keep_a_purge_urgent() {
     for (offset, keep) in [(1, 2), (HEADER_LENGTH as u64 + 10, 2), (1, 5)] {
         let disk = MemoryDisk::new(1);
