@@ -24,6 +24,10 @@ use super::store::Credentials;
 
 const RSA_BITS_MIN: u32 = 2048;
 
+/// What precedes the seed in an Ed25519 key of ring 0.16. The public key after it has a wrong tag,
+/// which OpenSSL and aws-lc refuse.
+const ED25519_OF_RING: &[u8] = b"\x30\x53\x02\x01\x01\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum KeyKind {
     Curve(Nid),
@@ -152,10 +156,10 @@ fn unsupported_key() -> Error {
 
 /// Combines a private key with its certificates, and checks that they match.
 pub fn certified_key(Credentials { chain, key }: Credentials) -> Result<Arc<CertifiedKey>, Error> {
-    // OpenSSL does not read Ed25519 keys in version 2 of PKCS #8.
+    // aws-lc also loads ML-DSA keys, which `verify` would reject at the other end.
     let key = match library::sign::any_supported_type(&key) {
-        Ok(key) => key,
-        Err(_) => Arc::new(PrivateKey::load(&key)?),
+        Ok(key) if key.choose_scheme(&schemes()).is_some() => key,
+        _ => Arc::new(PrivateKey::load(&key)?),
     };
     let own = Arc::new(CertifiedKey::new(chain, key));
     // This is much faster, but fails for certificates of version 1 and other encodings of a key.
@@ -175,7 +179,11 @@ struct PrivateKey(PKey<Private>, KeyKind);
 
 impl PrivateKey {
     fn load(key: &PrivateKeyDer<'_>) -> Result<PrivateKey, Error> {
-        let key = PKey::private_key_from_der(key.secret_der());
+        let seed = key.secret_der().strip_prefix(ED25519_OF_RING).and_then(|rest| rest.get(..32));
+        let key = match seed {
+            Some(seed) => PKey::private_key_from_raw_bytes(seed, Id::ED25519),
+            None => PKey::private_key_from_der(key.secret_der()),
+        };
         let key = key.map_err(|_| Error::General("the private key is malformed".into()))?;
         let kind = KeyKind::of(&key).ok_or_else(unsupported_key)?;
         Ok(PrivateKey(key, kind))
@@ -217,5 +225,37 @@ impl Signer for SchemeSigner {
 
     fn scheme(&self) -> SignatureScheme {
         self.1.name
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair, PKCS_ED25519};
+    use rustls::pki_types::PrivatePkcs8KeyDer;
+
+    use super::*;
+
+    fn load(pair: &KeyPair, key: &[&[u8]]) -> Result<(), Error> {
+        let chain = vec![CertificateParams::default().self_signed(pair).unwrap().into()];
+        let key = PrivatePkcs8KeyDer::from(key.concat()).into();
+        certified_key(Credentials { chain, key }).map(drop)
+    }
+
+    #[test]
+    fn ed25519_keys_with_their_public_key_are_loaded_in_both_encodings() {
+        let pair = KeyPair::generate_for(&PKCS_ED25519).unwrap();
+        let standard = pair.serialized_der();
+        assert_eq!(load(&pair, &[standard]), Ok(()));
+        let old = [b"\x30\x53", &standard[2..48], b"\xa1\x23\x03\x21\x00", pair.public_key_raw()];
+        assert_eq!(load(&pair, &old), Ok(()));
+    }
+
+    #[test]
+    fn a_key_that_peers_cannot_verify_is_not_loaded() {
+        let ml_dsa_44 = b"\x30\x34\x02\x01\x00\x30\x0b\x06\x09\x60\x86\x48\x01\x65\x03\x04\x03\x11";
+        let loaded =
+            load(&KeyPair::generate().unwrap(), &[ml_dsa_44, b"\x04\x22\x80\x20", &[7; 32]]);
+        // A key that was loaded would fail later, as not that of the certificate.
+        assert!(matches!(loaded, Err(Error::General(_))), "{loaded:?}");
     }
 }
