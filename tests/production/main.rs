@@ -7,6 +7,7 @@ mod closed;
 mod commands;
 mod fleet;
 mod full_tree;
+mod key_exchange;
 mod members;
 mod rules;
 mod setup;

@@ -99,3 +99,18 @@ fn a_program_has_the_same_features_however_it_is_built() {
         }
     }
 }
+
+/// With both libraries, rustls would choose no provider for a program's own connections.
+#[test]
+fn only_the_programs_add_aws_lc_to_rustls() {
+    for (selection, has_aws_lc) in [
+        ("-p znodefs-client", false),
+        ("-p znodefs -p znodefs-server -p znodefs-mount --no-default-features", false),
+        ("-p znodefs-client --features aws-lc-rs", true),
+        ("-p znodefs", true),
+    ] {
+        let features = &crates(selection)["rustls"];
+        assert!(features.contains("ring"), "{selection}");
+        assert_eq!(features.contains("aws_lc_rs"), has_aws_lc, "{selection}");
+    }
+}

@@ -149,3 +149,36 @@ fn an_own_certificate_from_an_untrusted_authority_is_only_a_warning() {
     let store = files(directory.path(), &new.key_store("localhost", |_| {}), &[&old]);
     assert!(TlsConfigs::with_certificates(&store).is_ok());
 }
+
+#[test]
+fn members_use_the_post_quantum_key_exchange() {
+    use rustls::{ClientConnection, Connection, NamedGroup, ServerConnection};
+
+    let directory = tempfile::tempdir().unwrap();
+    let authority = Authority::new("one");
+    let files = files(directory.path(), &authority.key_store("localhost", |_| {}), &[&authority]);
+    let secret = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&secret, "a secret that all members of an ensemble share").unwrap();
+    let secret = StoreFile::new(secret.path(), "quorum.secretFile");
+    for keys in [QuorumKeys::Certificates(files), QuorumKeys::Secret(secret)] {
+        let TlsConfigs { client, server, .. } = TlsConfigs::load(&keys, &[]).unwrap();
+        let mut ends: [Connection; 2] = [
+            ClientConnection::new(client, "localhost".try_into().unwrap()).unwrap().into(),
+            ServerConnection::new(server).unwrap().into(),
+        ];
+        for _flight in 0..3 {
+            let mut records = std::collections::VecDeque::new();
+            ends[0].write_tls(&mut records).unwrap();
+            while !records.is_empty() {
+                ends[1].read_tls(&mut records).unwrap();
+                ends[1].process_new_packets().unwrap();
+            }
+            ends.reverse();
+        }
+        for end in ends {
+            assert!(!end.is_handshaking(), "{keys:?}");
+            let group = end.negotiated_key_exchange_group().unwrap().name();
+            assert_eq!(group, NamedGroup::X25519MLKEM768, "{keys:?}");
+        }
+    }
+}
