@@ -53,6 +53,8 @@ pub struct LocalCopy {
     receipts: Receipts,
     failures: Failures,
     unwritten: Unwritten,
+    /// The old and the new name, if the last change has renamed a file for lack of room.
+    last_move: Option<(Arc<Path>, Arc<Path>)>,
     privileges: Privileges,
     is_complete: bool,
     /// Whether to record that a command must run, and whether that is recorded.
@@ -96,6 +98,7 @@ impl LocalCopy {
             receipts: Receipts::load(&state),
             failures: Failures::default(),
             unwritten: Unwritten::default(),
+            last_move: None,
             privileges: Privileges::of_process(),
             is_complete: state.has(state::COMPLETE),
             has_command,
@@ -131,6 +134,7 @@ impl LocalCopy {
 
     /// Call it before a change, so that a killed mirror runs the command after its restart.
     fn mark_changed(&mut self) {
+        self.last_move = None;
         if self.has_command && !self.is_marked_changed {
             self.is_marked_changed = self.state.mark(state::CHANGED).is_ok();
         }
@@ -282,6 +286,9 @@ impl LocalCopy {
             Err(reason) => {
                 let old_target = self.target_of(&step.path);
                 self.failures.add(step.path.clone(), reason, old_target);
+                if self.move_back(&step).is_some() {
+                    note((ChangeKind::Created, step.clone()));
+                }
                 self.note_unwritten(step);
             }
         }

@@ -1,8 +1,8 @@
 //! The files for which the disk has no room, and which deleted files are their old names. No I/O.
 //!
 //! `mv a b` arrives as a new file and a removal. If only the removal worked, neither name would be
-//! left. So `a` stays until `b` is written. If `a` is exactly what `b` needs, the next comparison
-//! renames it, which takes no room.
+//! left. So the copy renames `a` if it is exactly what `b` needs, which takes no room. Otherwise `a`
+//! stays until `b` is written.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsString;

@@ -71,6 +71,22 @@ fn an_edit_with_a_backup_keeps_the_file_on_a_full_disk() {
 }
 
 #[test]
+fn a_link_follows_a_rename_on_a_full_disk() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let mut world = World::of(&server);
+    let disk = world.use_disk(|path| SmallDisk::mount(path, 1));
+    world.write("echo value > a; ln -s a current");
+    let _mirror = world.mirror("");
+    world.catch_up();
+    disk.fill();
+    world.write("mv a b; ln -sfn b current");
+    world.wait_until_equal();
+}
+
+#[test]
 fn a_directory_that_does_not_fit_twice_is_renamed() {
     if !Feature::Tmpfs.is_available() {
         return;

@@ -55,23 +55,36 @@ impl LocalCopy {
         }
         let is_short = self.unwritten.may_have_length(stat.st_size as usize);
         let contents = is_short.then(|| fingerprint(&old)).flatten();
-        let new_name = self.unwritten.hold(path, contents, deleted, known);
-        // `sed -i.bak` is about to create the old name again, which would have no room.
-        let may_return = deleted.is_some() && new_name.is_some();
         // A local user may have linked a file from outside the copy.
         let fits = |new: &&File| new.attributes == self.attributes(&stat) && stat.st_nlink == 1;
         let step =
             self.unwritten.with_contents(path, contents).filter(fits).map(|it| it.step.clone());
         if let Some(step) = step
-            && !may_return
             && let Ok(kind) = self.install_from(&old, &step)
         {
-            self.unwritten.forget(path);
             self.unwritten.forget(&step.path);
             self.failures.forget(&step.path);
+            self.last_move =
+                (kind == ChangeKind::Created).then(|| (path.clone(), step.path.clone()));
             return Ok(Some((kind, step)));
         }
-        new_name.map_or(Ok(None), |new| Err(Reason::Renamed(new)))
+        self.unwritten
+            .hold(path, contents, deleted, known)
+            .map_or(Ok(None), |new| Err(Reason::Renamed(new)))
+    }
+
+    /// Undoes the last change if it has renamed the file that a failed step would create again. After
+    /// `sed -i.bak f`, readers need `f` more than its backup.
+    pub(super) fn move_back(&mut self, failed: &Step) -> Option<()> {
+        let lacks_room = failed.staged().is_some() && self.failures.is_delayed(&failed.path);
+        let (_, moved) = self.last_move.take_if(|(old, _)| lacks_room && *old == failed.path)?;
+        let (old, new) = (self.files.place(&failed.path).ok()?, self.files.place(&moved).ok()?);
+        self.mark_changed();
+        new.change(|from, name| old.change(|to, old_name| renameat(from, name, to, old_name)))
+            .ok()?;
+        new.found.iter().for_each(|stat| self.receipts.remove(stat));
+        self.failures.add(moved.clone(), Reason::Write(Errno::ENOSPC), None);
+        Some(())
     }
 
     /// Takes a step with the file at `old` in place of a staged one.
