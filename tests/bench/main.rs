@@ -5,6 +5,7 @@ mod elections;
 mod events;
 mod failover;
 mod fleet;
+mod handshakes;
 mod history;
 mod mirror;
 mod mount;
@@ -22,6 +23,7 @@ fn main() -> Result<()> {
         "events" => events::run(),
         "failover" => failover::run(),
         "fleet" => fleet::run(),
+        "handshakes" => handshakes::run(),
         "history" => history::run(),
         "mirror" => mirror::run(),
         "mount" => mount::run(),
