@@ -211,9 +211,6 @@ pub trait DiskFile: Send {
     /// Makes the bytes and the length durable (fdatasync).
     fn sync_data(&mut self) -> Result<(), DiskError>;
 
-    /// Asks the kernel to drop synced bytes from the page cache.
-    fn evict(&self, _range: std::ops::Range<u64>) {}
-
     /// Returns the length in bytes.
     fn length(&self) -> Result<u64, DiskError>;
 }

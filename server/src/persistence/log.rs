@@ -41,10 +41,6 @@ const BATCH_LENGTH_MAX: usize = 1 << 30;
 
 const BACKLOG_SEGMENT_FACTOR: u64 = 4;
 
-/// Synced records leave the page cache in blocks of this many bytes. Later writes then reuse those
-/// pages, which is faster than taking unused ones.
-const EVICTION_LENGTH: u64 = 4 << 20;
-
 #[derive(Clone, Copy, Debug)]
 pub struct TxnLogOptions {
     pub ensemble_id: EnsembleId,
@@ -500,17 +496,7 @@ impl TxnLog {
             index.segments.extend(new);
             index.end = end;
         });
-        self.evict_completed(end - length as u64);
         Ok(())
-    }
-
-    /// Evicts the blocks that the synced batch at `start` has completed.
-    fn evict_completed(&self, start: u64) {
-        let Some(active) = &self.active else { return };
-        let [from, to] = [start, active.end].map(|offset| offset - offset % EVICTION_LENGTH);
-        if self.options.force_sync && from < to {
-            active.file.evict(from..to);
-        }
     }
 
     /// Syncs the written batch. Meanwhile, syncs the name of a new segment, and prepares the

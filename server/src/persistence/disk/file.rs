@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use nix::errno::Errno;
-use nix::fcntl::{FallocateFlags, Flock, FlockArg, PosixFadviseAdvice, fallocate, posix_fadvise};
+use nix::fcntl::{FallocateFlags, Flock, FlockArg, fallocate};
 use nix::sys::statvfs::fstatvfs;
 use tracing::{info, warn};
 
@@ -369,12 +369,6 @@ impl DiskFile for OsFile {
         self.file.sync_data().map_err(self.error(DiskOperation::Sync))?;
         self.syncs.fetch_add(1, Ordering::Relaxed);
         Ok(())
-    }
-
-    fn evict(&self, range: std::ops::Range<u64>) {
-        let [offset, length] = [range.start, range.end - range.start].map(|it| it as libc::off_t);
-        // Without the hint, the kernel evicts them when it needs memory.
-        let _ = posix_fadvise(&self.file, offset, length, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
     }
 
     fn length(&self) -> Result<u64, DiskError> {
