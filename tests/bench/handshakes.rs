@@ -29,6 +29,7 @@ context.set_ecdh_curve("secp384r1")
 host, port = os.environ["ZNODE_SERVERS"].split(":")
 for _ in range(int(sys.argv[1])):
     with context.wrap_socket(socket.create_connection((host, int(port))), server_hostname=host) as stream:
+        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         stream.sendall(b"ruok")
         assert stream.recv(4) == b"imok"
 "#;
