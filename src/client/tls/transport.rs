@@ -115,6 +115,7 @@ impl Transport {
     }
 
     /// Returns whether TCP is repeating bytes that the peer's machine has not acknowledged in time.
+    #[cfg(target_os = "linux")]
     pub(crate) fn is_retransmitting(&self) -> bool {
         // `tcpi_state`, `tcpi_ca_state` and `tcpi_retransmits` of `struct tcp_info`.
         let mut info = [0_u8; 3];
@@ -125,6 +126,11 @@ impl Transport {
             libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, buffer, &raw mut length)
         };
         info[2] > 0
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn is_retransmitting(&self) -> bool {
+        false
     }
 
     /// Returns whether the connection uses TLS.
