@@ -11,6 +11,7 @@ mod failures;
 pub mod follower;
 mod identity;
 pub mod metrics;
+mod moves;
 mod plan;
 pub mod privileges;
 pub mod session;

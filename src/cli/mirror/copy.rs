@@ -15,6 +15,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat, readlinkat, renameat};
@@ -25,6 +26,7 @@ use znodefs::file_view::FileKind;
 
 use super::entry::{Action, Attributes, Entry, Listing, Loss, Step, Version, link_target};
 use super::failures::{Failures, Problems, Reason};
+use super::moves::Moves;
 use super::privileges::Privileges;
 use super::source::Source;
 use super::unwritten::Unwritten;
@@ -53,8 +55,7 @@ pub struct LocalCopy {
     receipts: Receipts,
     failures: Failures,
     unwritten: Unwritten,
-    /// The old and the new name, if the last change has renamed a file for lack of room.
-    last_move: Option<(Arc<Path>, Arc<Path>)>,
+    moves: Moves,
     privileges: Privileges,
     is_complete: bool,
     /// Whether to record that a command must run, and whether that is recorded.
@@ -98,7 +99,7 @@ impl LocalCopy {
             receipts: Receipts::load(&state),
             failures: Failures::default(),
             unwritten: Unwritten::default(),
-            last_move: None,
+            moves: Moves::default(),
             privileges: Privileges::of_process(),
             is_complete: state.has(state::COMPLETE),
             has_command,
@@ -134,7 +135,6 @@ impl LocalCopy {
 
     /// Call it before a change, so that a killed mirror runs the command after its restart.
     fn mark_changed(&mut self) {
-        self.last_move = None;
         if self.has_command && !self.is_marked_changed {
             self.is_marked_changed = self.state.mark(state::CHANGED).is_ok();
         }
@@ -235,7 +235,7 @@ impl LocalCopy {
         self.staging.sync(steps.iter().filter_map(Step::staged));
         let (mut changes, mut directories) = (Vec::new(), BTreeSet::new());
         let has_command = self.has_command;
-        let note = |(kind, step): Change| {
+        let mut note = |(kind, step): Change| {
             if directories.len() <= SINGLE_SYNCS_MAX {
                 directories.extend(step.path.parent().map(Path::to_owned));
                 let is_directory = matches!(step.action, Action::Directory(_));
@@ -243,7 +243,9 @@ impl LocalCopy {
             }
             changes.extend(has_command.then_some((kind, step)));
         };
-        self.take_all(steps.into(), note);
+        self.moves.expire(Instant::now());
+        self.take_all(steps.into(), &mut note);
+        self.reclaim_room(note);
         let synced = match directories.len() > SINGLE_SYNCS_MAX {
             true => syncfs(&self.files.root),
             // One that cannot be opened was removed by a later step.
@@ -286,9 +288,6 @@ impl LocalCopy {
             Err(reason) => {
                 let old_target = self.target_of(&step.path);
                 self.failures.add(step.path.clone(), reason, old_target);
-                if self.move_back(&step).is_some() {
-                    note((ChangeKind::Created, step.clone()));
-                }
                 self.note_unwritten(step);
             }
         }
@@ -324,7 +323,8 @@ impl LocalCopy {
             Action::Directory(attributes) => {
                 self.put_directory(&step.path, attributes).map_err(Reason::Write)
             }
-            Action::Install { number, version, .. } => {
+            Action::Install { number, version, ref target, .. } => {
+                target.iter().for_each(|target| self.moves.keep_within(target));
                 self.install(&step.path, number, version).map_err(Reason::Write)
             }
         }

@@ -26,11 +26,14 @@ impl Fingerprint {
     }
 }
 
+#[derive(Clone)]
 pub struct File {
     pub step: Step,
     pub czxid: Zxid,
     pub attributes: Attributes,
     pub contents: Fingerprint,
+    /// Kept only if a [move](super::moves) can make room for it.
+    pub data: Option<Vec<u8>>,
     /// Whether the copy has nothing under its name.
     pub is_new: bool,
 }
@@ -91,6 +94,10 @@ impl Unwritten {
         self.length_max = self.length_max.max(file.contents.length);
         self.index.extend(file.index_entries());
         self.files.insert(file.step.path.clone(), file);
+    }
+
+    pub fn get(&self, path: &Path) -> Option<&File> {
+        self.files.get(path)
     }
 
     /// Forgets a path for which another step is taken.

@@ -52,22 +52,28 @@ fn a_rename_needs_no_room() {
 }
 
 #[test]
-fn an_edit_with_a_backup_keeps_the_file_on_a_full_disk() {
+fn a_backup_gives_its_room_to_the_new_file() {
     if !Feature::Tmpfs.is_available() {
         return;
     }
-    let server = Znoded::start();
-    let mut world = World::of(&server);
-    let disk = world.use_disk(|path| SmallDisk::mount(path, 1));
-    world.write("echo old > f; touch flag");
-    let _mirror = world.mirror("");
-    world.catch_up();
-    disk.fill();
-    world.write("sed -i.bak s/old/new/ f; rm flag");
-    wait_until("the flag is gone", LIMIT, || !world.copy.join("flag").exists());
-    assert!(world.copy.join("f").exists());
-    disk.free();
-    world.wait_until_equal();
+    for change in [
+        "sed -i.bak s/old/new/ d/f d/g",
+        "mv d/f d/f.1; mv d/g d/g.1; for f in f g; do echo new $f > d/$f; done",
+        "mv d d.old; mkdir d; for f in f g; do echo new $f > d/$f; done",
+    ] {
+        let server = Znoded::start();
+        let mut world = World::of(&server);
+        let disk = world.use_disk(|path| SmallDisk::mount(path, 1));
+        world.write("mkdir d; for f in f g; do echo old $f > d/$f; done");
+        let _mirror = world.mirror("");
+        world.catch_up();
+        disk.fill();
+        world.write(change);
+        wait_for_text(&world.copy.join("d/f"), "new f\n");
+        wait_for_text(&world.copy.join("d/g"), "new g\n");
+        disk.free();
+        world.wait_until_equal();
+    }
 }
 
 #[test]
@@ -79,11 +85,14 @@ fn a_link_follows_a_rename_on_a_full_disk() {
     let mut world = World::of(&server);
     let disk = world.use_disk(|path| SmallDisk::mount(path, 1));
     world.write("echo value > a; ln -s a current");
-    let _mirror = world.mirror("");
+    let mirror = world.mirror("");
     world.catch_up();
     disk.fill();
     world.write("mv a b; ln -sfn b current");
     world.wait_until_equal();
+    world.write("echo next > a");
+    mirror.wait_for_log("copy/a': No space left on device");
+    assert_eq!(world.sh("cat copy/current").ok(), "value\n");
 }
 
 #[test]

@@ -1,17 +1,21 @@
-//! Renames on a full disk: the system calls for [`unwritten`](crate::cli::mirror::unwritten).
+//! Renames on a full disk: the system calls for [`unwritten`](crate::cli::mirror::unwritten) and
+//! [`moves`](crate::cli::mirror::moves).
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
 use nix::errno::Errno;
 use nix::fcntl::renameat;
-use nix::sys::stat::{UtimensatFlags, utimensat};
+use nix::sys::stat::{FileStat, UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 
+use super::staging::Refused;
 use super::subtree::{Place, has_type, stat_in};
 use super::{Change, LocalCopy, advance_mtime, contents};
-use crate::cli::mirror::entry::{Action, Attributes, Deletion, Step};
+use crate::cli::mirror::entry::{Action, Deletion, Loss, Step};
 use crate::cli::mirror::failures::Reason;
+use crate::cli::mirror::moves::Move;
 use crate::cli::mirror::unwritten::{File, Fingerprint, Known};
 use crate::cli::watch::watched_tree::ChangeKind;
 
@@ -20,19 +24,21 @@ impl LocalCopy {
     pub(super) fn note_unwritten(&mut self, step: Step) {
         let Action::Install { number, czxid, .. } = step.action else { return };
         if self.failures.is_delayed(&step.path)
-            && let Some((attributes, contents)) = self.staged_file(number)
+            && let Some(Refused { attributes, contents, data }) = self.staged_file(number)
         {
-            let is_new = !self.files.place(&step.path).is_ok_and(|it| it.found.is_some());
-            self.unwritten.add(File { step, czxid, attributes, contents, is_new });
+            let is_new = self.stat_of(&step.path).is_none();
+            let data = data.filter(|_| self.moves.has(&step.path));
+            self.unwritten.add(File { step, czxid, attributes, contents, data, is_new });
         }
         self.staging.discard_number(number);
     }
 
-    fn staged_file(&self, number: u64) -> Option<(Attributes, Fingerprint)> {
-        self.staging.refused(number).or_else(|| {
+    fn staged_file(&mut self, number: u64) -> Option<Refused> {
+        self.staging.take_refused(number).or_else(|| {
             let name = number.to_string();
             let place = self.staging.files.place(Path::new(&name)).ok()?;
-            Some((self.attributes(&place.found?), fingerprint(&place)?))
+            let attributes = self.attributes(&place.found?);
+            Some(Refused { attributes, contents: fingerprint(&place)?, data: None })
         })
     }
 
@@ -64,8 +70,12 @@ impl LocalCopy {
         {
             self.unwritten.forget(&step.path);
             self.failures.forget(&step.path);
-            self.last_move =
-                (kind == ChangeKind::Created).then(|| (path.clone(), step.path.clone()));
+            if kind == ChangeKind::Created
+                && let Some(stat) = self.stat_of(&step.path)
+            {
+                let moved = Move { new_name: step.path.clone(), stat, at: Instant::now() };
+                self.moves.add(path.clone(), moved);
+            }
             return Ok(Some((kind, step)));
         }
         self.unwritten
@@ -73,18 +83,36 @@ impl LocalCopy {
             .map_or(Ok(None), |new| Err(Reason::Renamed(new)))
     }
 
-    /// Undoes the last change if it has renamed the file that a failed step would create again. After
-    /// `sed -i.bak f`, readers need `f` more than its backup.
-    pub(super) fn move_back(&mut self, failed: &Step) -> Option<()> {
-        let lacks_room = failed.staged().is_some() && self.failures.is_delayed(&failed.path);
-        let (_, moved) = self.last_move.take_if(|(old, _)| lacks_room && *old == failed.path)?;
-        let (old, new) = (self.files.place(&failed.path).ok()?, self.files.place(&moved).ok()?);
-        self.mark_changed();
-        new.change(|from, name| old.change(|to, old_name| renameat(from, name, to, old_name)))
-            .ok()?;
-        new.found.iter().for_each(|stat| self.receipts.remove(stat));
-        self.failures.add(moved.clone(), Reason::Write(Errno::ENOSPC), None);
-        Some(())
+    /// Removes the moved files whose old names need their room, and writes those names.
+    pub(super) fn reclaim_room(&mut self, mut note: impl FnMut(Change)) {
+        let mut files = Vec::new();
+        for (old_name, moved) in self.moves.take(|it| self.unwritten.get(it).is_some()) {
+            let identity = |stat: FileStat| (stat.st_ino, stat.st_mtime, stat.st_mtime_nsec);
+            let path = moved.new_name;
+            if let Some(File { step, attributes, data: Some(data), .. }) =
+                self.unwritten.get(&old_name).cloned()
+                && self.stat_of(&path).map(identity) == Some(identity(moved.stat))
+                && let Ok(Some(kind)) = self.remove(&path)
+            {
+                self.failures.add(path.clone(), Reason::Write(Errno::ENOSPC), None);
+                note((
+                    kind,
+                    Step { path, action: Action::Remove(Loss::Deleted(None)), zxid: None },
+                ));
+                files.extend(step.staged().map(|number| (number, attributes, data, step)));
+            }
+        }
+        for (number, attributes, data, _) in &files {
+            self.staging.add(*number, *attributes, data);
+        }
+        self.staging.sync(files.iter().map(|(number, ..)| *number));
+        for (.., step) in files {
+            self.attempt(step, &mut note);
+        }
+    }
+
+    fn stat_of(&self, path: &Path) -> Option<FileStat> {
+        self.files.place(path).ok()?.found
     }
 
     /// Takes a step with the file at `old` in place of a staged one.

@@ -24,13 +24,23 @@ pub const SINGLE_SYNCS_MAX: usize = 32;
 /// The name of a new directory until it is published. Files and links have numbers.
 pub const NEW_DIRECTORY: &str = "directory";
 
+/// The memory for the data of files that could not be written, in bytes.
+const REFUSED_BYTES_MAX: usize = 8 << 20;
+
+/// What a file that could not be written should have had.
+pub struct Refused {
+    pub attributes: Attributes,
+    pub contents: Fingerprint,
+    pub data: Option<Vec<u8>>,
+}
+
 pub struct StagingArea {
     pub files: Subtree,
     /// The files that are not durable yet.
     unsynced: HashSet<u64>,
     errors: HashMap<u64, Errno>,
-    /// What the files that could not be written should have had.
-    refused: HashMap<u64, (Attributes, Fingerprint)>,
+    refused: HashMap<u64, Refused>,
+    refused_bytes: usize,
 }
 
 /// Gives an open file or directory its mode and owner.
@@ -60,6 +70,7 @@ impl StagingArea {
             unsynced: HashSet::new(),
             errors: HashMap::new(),
             refused: HashMap::new(),
+            refused_bytes: 0,
         })
     }
 
@@ -68,6 +79,7 @@ impl StagingArea {
         self.unsynced.clear();
         self.errors.clear();
         self.refused.clear();
+        self.refused_bytes = 0;
         let names = names_in(&self.files.root)?;
         names.iter().try_for_each(|name| self.files.remove(Path::new(name)).map(drop))
     }
@@ -81,7 +93,7 @@ impl StagingArea {
     pub fn discard_number(&mut self, number: u64) {
         self.unsynced.remove(&number);
         self.errors.remove(&number);
-        self.refused.remove(&number);
+        self.take_refused(number);
         self.discard(&number.to_string());
     }
 
@@ -97,12 +109,18 @@ impl StagingArea {
         if let Err(error) = result {
             self.discard(&name);
             self.errors.insert(number, error);
-            self.refused.insert(number, (attributes, Fingerprint::of(data)));
+            let contents = Fingerprint::of(data);
+            let data =
+                (self.refused_bytes + data.len() <= REFUSED_BYTES_MAX).then(|| data.to_vec());
+            self.refused_bytes += data.as_ref().map_or(0, Vec::len);
+            self.refused.insert(number, Refused { attributes, contents, data });
         }
     }
 
-    pub fn refused(&self, number: u64) -> Option<(Attributes, Fingerprint)> {
-        self.refused.get(&number).copied()
+    pub fn take_refused(&mut self, number: u64) -> Option<Refused> {
+        let refused = self.refused.remove(&number)?;
+        self.refused_bytes -= refused.data.as_ref().map_or(0, Vec::len);
+        Some(refused)
     }
 
     fn write_file(&self, name: &str, attributes: Attributes, data: &[u8]) -> nix::Result<()> {
