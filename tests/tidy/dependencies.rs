@@ -81,7 +81,8 @@ fn a_program_has_the_same_features_however_it_is_built() {
     let workspace = crates("--workspace");
     assert!(workspace["znodefs-client"].contains("keystores"));
     for selection in [
-        "-p znodefs",
+        // The guide's `cargo install`. The next test says why it names the feature.
+        "-p znodefs --features aws-lc-rs",
         "-p znodefs-server",
         "-p znodefs-mount",
         "-p znodefs -p znodefs-server -p znodefs-mount",
@@ -107,7 +108,9 @@ fn only_the_programs_add_aws_lc_to_rustls() {
         ("-p znodefs-client", false),
         ("-p znodefs -p znodefs-server -p znodefs-mount --no-default-features", false),
         ("-p znodefs-client --features aws-lc-rs", true),
-        ("-p znodefs", true),
+        ("-p znodefs", false),
+        ("-p znodefs-server --no-default-features --features aws-lc-rs", true),
+        ("-p znodefs-mount --no-default-features --features aws-lc-rs", true),
     ] {
         let features = &crates(selection)["rustls"];
         assert!(features.contains("ring"), "{selection}");
