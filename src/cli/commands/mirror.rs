@@ -35,6 +35,8 @@ use crate::cli::watch::watched_tree::TreeChange;
 
 /// The default of `--timeout`. A mirror holds no lock, and its pings are all that wakes an idle one.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time between attempts to start the command, which another mirror or a package may still bring.
+const START_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Keep a subtree as plain files in a local directory, readable through any outage
 ///
@@ -53,8 +55,9 @@ Examples:
   znode mirror /nginx /etc/nginx/fleet --exec nginx -s reload
 
 CMD gets the environment that 'znode watch --help' lists, with a line for each changed file, and
-ZNODE_MIRROR_DIR. It does not run if the copy was up to date. If it fails or cannot start, the
-mirror reports that and continues, and runs it again after the next change or start.
+ZNODE_MIRROR_DIR. It does not run if the copy was up to date. If it fails, the mirror reports that
+and continues, and runs it again after the next change or start. If it cannot start, the mirror
+tries every second.
 
 Exit status: 0 if --once has updated the whole copy; 1 on failure; 69 if --once cannot run CMD; 2 on
 usage errors.")]
@@ -190,6 +193,8 @@ impl MirrorCommand {
         let (mut received, mut covered) = (0, 0);
         let trouble = (!rerun.is_idle()).then_some(Trouble::Inherited);
         let (mut problems, mut command) = (None, CommandHealth { trouble, running_since: None });
+        let mut start_error = String::new();
+        let mut retry_at = None;
         loop {
             status.set_command(command);
             // A reload must not see a part of the first copy.
@@ -205,7 +210,8 @@ impl MirrorCommand {
                     let (trouble, running_since) = match &event {
                         Ok(RunEvent::Terminated(signal)) => return Ok(End::Terminated(*signal)),
                         Ok(RunEvent::Started) => {
-                            covered = received;
+                            (covered, retry_at) = (received, None);
+                            start_error.clear();
                             (command.trouble, Some(Instant::now()))
                         }
                         Ok(RunEvent::Exited { code: Some(0) }) => {
@@ -214,11 +220,19 @@ impl MirrorCommand {
                         }
                         Ok(RunEvent::Exited { code }) => (Some(Trouble::Failed(*code)), None),
                         Err(failure) => {
-                            print_message(failure.message());
+                            if start_error != failure.message() {
+                                start_error = failure.message().into();
+                                print_message(&start_error);
+                            }
+                            retry_at = (!self.once).then(|| Instant::now() + START_RETRY_PAUSE);
                             (Some(Trouble::NotStarted), None)
                         }
                     };
                     command = CommandHealth { trouble, running_since };
+                }
+                () = sleep_until(retry_at) => {
+                    retry_at = None;
+                    rerun.changes.request_run(Instant::now());
                 }
                 () = sleep_until(command.slow_at()) => {
                     print_message(&format!("{}: {}", self.path, Trouble::Slow.describe()));

@@ -71,6 +71,19 @@ fn a_broken_command_stops_no_copying_and_shows_until_a_run_succeeds() {
 }
 
 #[test]
+fn a_command_that_is_installed_late_runs_without_another_change() {
+    let server = Znoded::start();
+    let world = World::of(&server);
+    world.write("touch f");
+    let service = Service::of(&world);
+    let _mirror = service.start("--exec ./hook ran");
+    service.until("the command cannot start");
+    world.sh(r#"printf '#!/bin/sh\ntouch "$1"\n' > hook; chmod +x hook"#).ok();
+    service.until("STATUS=up to date");
+    assert!(world.directory.join("ran").exists());
+}
+
+#[test]
 fn a_command_that_fails_during_a_short_outage_is_listed() {
     let server = Znoded::start();
     let world = World::of(&server);
