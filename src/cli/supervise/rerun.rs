@@ -92,10 +92,12 @@ impl<'a> Rerun<'a> {
 
     fn start(&mut self) -> Result<RunEvent, Failure> {
         let mut environment = self.environment.clone();
-        environment.extend(std::mem::take(&mut self.changes).environment());
+        environment.extend(self.changes.environment());
+        self.changes.cancel_run();
         let line =
             CommandLine { command: self.command, environment, death_signal: Signal::SIGTERM };
         self.child = Some(ChildCommand::start(&line)?);
+        self.changes = ChangeBatch::default();
         Ok(RunEvent::Started)
     }
 }

@@ -41,13 +41,18 @@ impl ChangeBatch {
         self.burst = Some((self.burst.map_or(now, |(first, _)| first), now));
     }
 
+    /// Keeps the changes for a run that is requested later.
+    pub fn cancel_run(&mut self) {
+        self.burst = None;
+    }
+
     /// Returns when to run the command; `None` if there is nothing to run it for.
     pub fn due(&self, debounce: Duration) -> Option<Instant> {
         let (first, last) = self.burst?;
         Some((last + debounce).min(first + debounce * BURST_DEBOUNCE_TIMES))
     }
 
-    pub fn environment(self) -> [(&'static str, String); 3] {
+    pub fn environment(&self) -> [(&'static str, String); 3] {
         let (mut events, mut omitted) = (String::new(), self.omitted);
         for change in self.by_path.values() {
             let line = format_line(type_name(change.kind), &change.path, change.zxid);

@@ -78,9 +78,11 @@ fn a_command_that_is_installed_late_runs_without_another_change() {
     let service = Service::of(&world);
     let _mirror = service.start("--exec ./hook ran");
     service.until("the command cannot start");
-    world.sh(r#"printf '#!/bin/sh\ntouch "$1"\n' > hook; chmod +x hook"#).ok();
+    world
+        .sh(r#"printf '#!/bin/sh\necho "$ZNODE_WATCH_EVENTS" > "$1"\n' > hook; chmod +x hook"#)
+        .ok();
     service.until("STATUS=up to date");
-    assert!(world.directory.join("ran").exists());
+    assert!(world.sh("cat ran").ok().contains("created\t/app/f"));
 }
 
 #[test]
