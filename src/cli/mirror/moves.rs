@@ -1,4 +1,4 @@
-//! The files that the copy has just renamed for lack of room. No I/O.
+//! The files that the copy has just moved or held, since their new names had no room. No I/O.
 //!
 //! `sed -i.bak f` and `mv d d.old; mkdir d` rename files only to write their names again. Readers
 //! need those names more than the backups. So for a moment, the room of a renamed file still belongs
@@ -15,8 +15,9 @@ use nix::sys::stat::FileStat;
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 pub struct Move {
-    pub new_name: Arc<Path>,
-    /// Tells the file from a later one under the new name.
+    /// The new name, or the old one of a held file.
+    pub path: Arc<Path>,
+    /// Tells the file from a later one at that path.
     pub stat: FileStat,
     pub at: Instant,
 }
@@ -26,7 +27,9 @@ pub struct Move {
 pub struct Moves(HashMap<Arc<Path>, Move>);
 
 impl Moves {
+    /// In a chain such as `mv f f.old; mv t f`, the backup is the file that was renamed first.
     pub fn add(&mut self, old_name: Arc<Path>, moved: Move) {
+        let moved = self.0.remove(&moved.path).unwrap_or(moved);
         self.0.insert(old_name, moved);
     }
 
@@ -40,7 +43,7 @@ impl Moves {
 
     /// Leaves their room to the files in the target of a new link, which must stay complete.
     pub fn keep_within(&mut self, target: &Path) {
-        self.0.retain(|_, moved| !moved.new_name.starts_with(target));
+        self.0.retain(|_, moved| !moved.path.starts_with(target));
     }
 
     /// Removes and returns the moves whose old names need room.

@@ -59,16 +59,19 @@ fn a_backup_gives_its_room_to_the_new_file() {
     for change in [
         "sed -i.bak s/old/new/ d/f d/g",
         "mv d/f d/f.1; mv d/g d/g.1; for f in f g; do echo new $f > d/$f; done",
+        "echo other > d/f; sed -i.bak 's/.*/new f/' d/f; sed -i.bak s/old/new/ d/g",
+        "mv d d.old; mv next d; mkdir next; echo later | tee next/f next/g",
         "mv d d.old; mkdir d; for f in f g; do echo new $f > d/$f; done",
     ] {
         let server = Znoded::start();
         let mut world = World::of(&server);
         let disk = world.use_disk(|path| SmallDisk::mount(path, 1));
-        world.write("mkdir d; for f in f g; do echo old $f > d/$f; done");
+        world.write("mkdir d next; for f in f g; do echo old $f > d/$f; echo new $f > next/$f; done; touch flag");
         let _mirror = world.mirror("");
         world.catch_up();
         disk.fill();
-        world.write(change);
+        world.write(&format!("{change}; rm flag"));
+        wait_until("the flag is gone", LIMIT, || !world.copy.join("flag").exists());
         wait_for_text(&world.copy.join("d/f"), "new f\n");
         wait_for_text(&world.copy.join("d/g"), "new g\n");
         disk.free();

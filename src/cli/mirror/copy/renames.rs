@@ -73,24 +73,27 @@ impl LocalCopy {
             if kind == ChangeKind::Created
                 && let Some(stat) = self.stat_of(&step.path)
             {
-                let moved = Move { new_name: step.path.clone(), stat, at: Instant::now() };
+                let moved = Move { path: step.path.clone(), stat, at: Instant::now() };
                 self.moves.add(path.clone(), moved);
             }
             return Ok(Some((kind, step)));
         }
-        self.unwritten
-            .hold(path, contents, deleted, known)
-            .map_or(Ok(None), |new| Err(Reason::Renamed(new)))
+        let Some(new_name) = self.unwritten.hold(path, contents, deleted, known) else {
+            return Ok(None);
+        };
+        self.moves.add(path.clone(), Move { path: path.clone(), stat, at: Instant::now() });
+        Err(Reason::Renamed(new_name))
     }
 
-    /// Removes the moved files whose old names need their room, and writes those names.
+    /// Removes the renamed files whose old names need their room, and writes those names.
     pub(super) fn reclaim_room(&mut self, mut note: impl FnMut(Change)) {
         let mut files = Vec::new();
         for (old_name, moved) in self.moves.take(|it| self.unwritten.get(it).is_some()) {
             let identity = |stat: FileStat| (stat.st_ino, stat.st_mtime, stat.st_mtime_nsec);
-            let path = moved.new_name;
+            let path = moved.path;
             if let Some(File { step, attributes, data: Some(data), .. }) =
                 self.unwritten.get(&old_name).cloned()
+                && data.len() as i64 <= moved.stat.st_size.max(moved.stat.st_blocks * 512)
                 && self.stat_of(&path).map(identity) == Some(identity(moved.stat))
                 && let Ok(Some(kind)) = self.remove(&path)
             {
