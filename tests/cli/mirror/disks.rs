@@ -56,24 +56,24 @@ fn a_backup_gives_its_room_to_the_new_file() {
     if !Feature::Tmpfs.is_available() {
         return;
     }
-    for change in [
-        "sed -i.bak s/old/new/ d/f d/g",
-        "mv d/f d/f.1; mv d/g d/g.1; for f in f g; do echo new $f > d/$f; done",
-        "echo other > d/f; sed -i.bak 's/.*/new f/' d/f; sed -i.bak s/old/new/ d/g",
-        "mv d d.old; mv next d; mkdir next; echo later | tee next/f next/g",
-        "mv d d.old; mkdir d; for f in f g; do echo new $f > d/$f; done",
+    for (renames, name, expected) in [
+        ("mv d/f d/f.1; mv d/g d/g.1", "d/f", "new\nnext/f\n"),
+        ("mv d d.old; mkdir d", "d/f", "new\nnext/f\n"),
+        ("echo other >> d/f; mv d/f d/f.1", "d/f", "new\nnext/f\n"),
+        ("mv -b next/f d/f", "next/f", "next/f\nnew\n"),
     ] {
         let server = Znoded::start();
         let mut world = World::of(&server);
         let disk = world.use_disk(|path| SmallDisk::mount(path, 1));
-        world.write("mkdir d next; for f in f g; do echo old $f > d/$f; echo new $f > next/$f; done; touch flag");
+        world.write("mkdir d next; for f in d/f d/g next/f; do echo $f > $f; done; touch flag");
         let _mirror = world.mirror("");
         world.catch_up();
         disk.fill();
-        world.write(&format!("{change}; rm flag"));
-        wait_until("the flag is gone", LIMIT, || !world.copy.join("flag").exists());
-        wait_for_text(&world.copy.join("d/f"), "new f\n");
-        wait_for_text(&world.copy.join("d/g"), "new g\n");
+        // A mirror that lagged would see only a changed file.
+        world.write(&format!("{renames}; rm flag"));
+        wait_until("the renames arrive", LIMIT, || !world.copy.join("flag").exists());
+        world.write(&format!("echo new > {name}"));
+        wait_until(renames, LIMIT, || world.sh("cat copy/d/f copy/next/f").stdout == expected);
         disk.free();
         world.wait_until_equal();
     }
