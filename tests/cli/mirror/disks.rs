@@ -80,6 +80,25 @@ fn a_backup_gives_its_room_to_the_new_file() {
 }
 
 #[test]
+fn a_backup_gives_its_inode_to_a_larger_file() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let mut world = World::of(&server);
+    let _disk = world.use_disk(|path| SmallDisk::with_inodes(path, 40));
+    world.write("echo old > f");
+    let _mirror = world.mirror("");
+    world.catch_up();
+    world.sh("cd disk; for n in $(seq 40); do touch $n 2>/dev/null || :; done").ok();
+    world.write("mv f f.1");
+    wait_for_text(&world.copy.join("f.1"), "old\n");
+    let value = "x".repeat(9000);
+    world.sh(&format!("znode create /app/f {value}")).ok();
+    wait_for_text(&world.copy.join("f"), &value);
+}
+
+#[test]
 fn a_link_follows_a_rename_on_a_full_disk() {
     if !Feature::Tmpfs.is_available() {
         return;

@@ -93,7 +93,6 @@ impl LocalCopy {
             let path = moved.path;
             if let Some(File { step, attributes, data: Some(data), .. }) =
                 self.unwritten.get(&old_name).cloned()
-                && data.len() as i64 <= moved.stat.st_size.max(moved.stat.st_blocks * 512)
                 && self.stat_of(&path).map(identity) == Some(identity(moved.stat))
                 && let Ok(Some(kind)) = self.remove(&path)
             {
