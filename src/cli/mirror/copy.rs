@@ -15,13 +15,13 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat, readlinkat, renameat};
 use nix::sys::stat::{FileStat, Mode, UtimensatFlags, fstat, lstat, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{fsync, geteuid, syncfs};
+use tokio::time::Instant;
 use znodefs::file_view::FileKind;
 
 use super::entry::{Action, Attributes, Entry, Listing, Loss, Step, Version, link_target};
@@ -223,7 +223,7 @@ impl LocalCopy {
     }
 
     /// Takes these steps in order, and makes them durable. Returns those that changed something.
-    pub fn publish(&mut self, mut steps: Vec<Step>) -> Vec<Change> {
+    pub fn publish(&mut self, mut steps: Vec<Step>, now: Instant) -> Vec<Change> {
         // A value that is replaced before anything else changes needs no sync.
         steps.dedup_by(|later, earlier| {
             let is_replaced = later.path == earlier.path && later.staged().is_some();
@@ -243,7 +243,7 @@ impl LocalCopy {
             }
             changes.extend(has_command.then_some((kind, step)));
         };
-        self.moves.expire(Instant::now());
+        self.moves.advance(now);
         self.take_all(steps.into(), &mut note);
         self.reclaim_room(note);
         let synced = match directories.len() > SINGLE_SYNCS_MAX {

@@ -6,6 +6,7 @@ use std::sync::mpsc;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 
 use super::copy::{Change, LocalCopy};
 use super::entry::{Listing, Step};
@@ -172,7 +173,7 @@ impl Worker {
         if self.steps.is_empty() {
             return;
         }
-        let changes = self.copy.publish(std::mem::take(&mut self.steps));
+        let changes = self.copy.publish(std::mem::take(&mut self.steps), Instant::now());
         if !changes.is_empty() {
             self.publications += 1;
             // Fails only while the process ends.

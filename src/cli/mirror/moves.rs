@@ -7,9 +7,10 @@
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::stat::FileStat;
+use tokio::time::Instant;
 
 /// How long the room belongs to the old name.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
@@ -19,35 +20,58 @@ pub struct Move {
     pub path: Arc<Path>,
     /// Tells the file from a later one at that path.
     pub stat: FileStat,
-    pub at: Instant,
 }
 
-/// The moves, by their old names.
 #[derive(Default)]
-pub struct Moves(HashMap<Arc<Path>, Move>);
+pub struct Moves {
+    /// Each with the end of its grace period.
+    by_old_name: HashMap<Arc<Path>, (Move, Option<Instant>)>,
+    /// The end of a grace period that starts now.
+    deadline: Option<Instant>,
+}
 
 impl Moves {
+    /// Sets the time, and forgets the moves that are too old.
+    pub fn advance(&mut self, now: Instant) {
+        self.deadline = Some(now + GRACE_PERIOD);
+        self.by_old_name.retain(|_, (_, deadline)| Some(now) < *deadline);
+    }
+
     /// In a chain such as `mv f f.old; mv t f`, the backup is the file that was renamed first.
     pub fn add(&mut self, old_name: Arc<Path>, moved: Move) {
-        let moved = self.0.remove(&moved.path).unwrap_or(moved);
-        self.0.insert(old_name, moved);
+        let first = self.by_old_name.remove(&moved.path).unwrap_or((moved, self.deadline));
+        self.by_old_name.insert(old_name, first);
     }
 
     pub fn has(&self, old_name: &Path) -> bool {
-        self.0.contains_key(old_name)
-    }
-
-    pub fn expire(&mut self, now: Instant) {
-        self.0.retain(|_, moved| now < moved.at + GRACE_PERIOD);
+        self.by_old_name.contains_key(old_name)
     }
 
     /// Leaves their room to the files in the target of a new link, which must stay complete.
     pub fn keep_within(&mut self, target: &Path) {
-        self.0.retain(|_, moved| !moved.path.starts_with(target));
+        self.by_old_name.retain(|_, (moved, _)| !moved.path.starts_with(target));
     }
 
     /// Removes and returns the moves whose old names need room.
     pub fn take(&mut self, needs_room: impl Fn(&Path) -> bool) -> Vec<(Arc<Path>, Move)> {
-        self.0.extract_if(|old_name, _| needs_room(old_name)).collect()
+        let taken = self.by_old_name.extract_if(|old_name, _| needs_room(old_name));
+        taken.map(|(old_name, (moved, _))| (old_name, moved)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_room_belongs_to_the_old_name_only_for_the_grace_period() {
+        let (mut moves, start, old_name) = (Moves::default(), Instant::now(), Path::new("f"));
+        let stat = nix::sys::stat::stat("/").unwrap();
+        moves.advance(start);
+        moves.add(old_name.into(), Move { path: Path::new("f.1").into(), stat });
+        moves.advance(start + GRACE_PERIOD / 2);
+        assert!(moves.has(old_name));
+        moves.advance(start + GRACE_PERIOD);
+        assert!(!moves.has(old_name));
     }
 }

@@ -3,7 +3,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
 
 use nix::errno::Errno;
 use nix::fcntl::renameat;
@@ -73,7 +72,7 @@ impl LocalCopy {
             if kind == ChangeKind::Created
                 && let Some(stat) = self.stat_of(&step.path)
             {
-                let moved = Move { path: step.path.clone(), stat, at: Instant::now() };
+                let moved = Move { path: step.path.clone(), stat };
                 self.moves.add(path.clone(), moved);
             }
             return Ok(Some((kind, step)));
@@ -81,7 +80,7 @@ impl LocalCopy {
         let Some(new_name) = self.unwritten.hold(path, contents, deleted, known) else {
             return Ok(None);
         };
-        self.moves.add(path.clone(), Move { path: path.clone(), stat, at: Instant::now() });
+        self.moves.add(path.clone(), Move { path: path.clone(), stat });
         Err(Reason::Renamed(new_name))
     }
 
