@@ -17,6 +17,7 @@ pub(crate) mod v3;
 pub(crate) mod v4;
 pub(crate) mod v5;
 pub(crate) mod v6;
+pub(crate) mod v7;
 
 use std::io;
 
@@ -37,6 +38,7 @@ pub(crate) struct Extensions {
     pub v4: v4::Format4,
     pub v5: v5::Format5,
     pub v6: v6::Format6,
+    pub v7: v7::Format7,
 }
 
 pub(crate) fn encode(message: impl Serialize) -> io::Result<Vec<u8>> {
@@ -73,6 +75,7 @@ impl Decoder<'_> {
             v4: self.appended()?,
             v5: self.appended()?,
             v6: self.appended()?,
+            v7: self.appended()?,
         };
         Ok((state, extensions))
     }

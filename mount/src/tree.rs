@@ -35,6 +35,7 @@ use znodefs::{SessionId, Stat, Zxid};
 
 use crate::formats::Convert;
 use crate::formats::v1::SavedTree;
+use crate::formats::v7::Format7;
 use crate::kernel::{Timer, Waiting};
 use crate::options::Behavior;
 use acl_table::holder_names;
@@ -305,15 +306,16 @@ impl Tree {
 
     /// Returns the markers of the session for a take-over, and the cache of `-o stale`, which
     /// cannot be read again during an outage.
-    pub(crate) fn save(&self) -> SavedTree {
+    pub(crate) fn save(&self) -> (SavedTree, Format7) {
         let markers = self.shared.markers.0.lock().to_saved();
-        SavedTree { markers, stale: self.stale().map(|stale| stale.save()) }
+        let (stale, v7) = self.stale().map(|stale| stale.save()).unzip();
+        (SavedTree { markers, stale }, v7.unwrap_or_default())
     }
 
-    pub(crate) fn load(&self, saved: SavedTree) {
+    pub(crate) fn load(&self, saved: SavedTree, v7: Format7) {
         *self.shared.markers.0.lock() = Convert::from_saved(saved.markers);
         if let Some((stale, saved)) = self.stale().zip(saved.stale) {
-            stale.load(saved);
+            stale.load(saved, v7);
         }
     }
 }

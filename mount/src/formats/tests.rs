@@ -25,7 +25,7 @@ fn schema() -> String {
     trace!(v1::Act, v1::ZnodeChangeKind, v1::AnnouncedKind, v1::FirstListing, v1::Stage);
     trace!(v1::Origin, v1::Position, v1::Progress, v1::LockKind, v1::Holder, v2::EarlyLook);
     trace!(v1::Offer, v1::Handover, v2::Identities, v2::Additions, v3::SavedMoves);
-    trace!(v4::Format4, v5::Format5, v6::Format6);
+    trace!(v4::Format4, v5::Format5, v6::Format6, v7::Format7);
     let registry = tracer.registry().expect("every enum of the state is traced above");
     let mut text = format!("version {VERSION}\n");
     for (name, format) in registry {
@@ -67,7 +67,8 @@ fn releases_with_and_without_an_extension_understand_each_other() {
     extensions.v4.numbers.push((1, 2));
     let mut whole = encode((7_u8, extensions)).unwrap();
     assert_eq!(numbers([&whole[..], b"a later format"].concat()), Some((7, vec![(1, 2)])));
-    whole.pop();
+    // The last byte is all of format 7.
+    whole.truncate(whole.len() - 2);
     assert_eq!(numbers(whole), None, "half an extension");
 }
 
@@ -86,7 +87,7 @@ fn the_messages_of_each_release_are_read_and_written_byte_for_byte() {
         assert!(encode(Decoder(&offer).offer().unwrap()).unwrap().starts_with(&offer), "{release}");
         let state = sample(release, "state");
         let (v1, appendix) = Decoder(&state).state::<v1::Handover>().unwrap();
-        let Extensions { v2, v3, v4, v5, v6 } = appendix;
+        let Extensions { v2, v3, v4, v5, v6, .. } = appendix;
         let parts = [encode(v1), encode(v2), encode(v3), encode(v4), encode(v5), encode(v6)]
             .map(Result::unwrap);
         assert_eq!(parts[..=appended].concat(), state, "{release}");

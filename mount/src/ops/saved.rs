@@ -63,8 +63,9 @@ impl Filesystem {
     /// calls wait for locks.
     pub(crate) fn save(&self) -> (SavedFilesystem, Extensions) {
         let (view, v3, v4) = self.cache.lock().save();
+        let (tree, v7) = self.tree.save();
         let saved = SavedFilesystem {
-            tree: self.tree.save(),
+            tree,
             view,
             recent: self
                 .recent
@@ -88,18 +89,18 @@ impl Filesystem {
             ephemerals,
             file_times: self.cache.file_times.lock().save(),
         };
-        (saved, Extensions { v2, v3, v4, v5, v6 })
+        (saved, Extensions { v2, v3, v4, v5, v6, v7 })
     }
 
     /// Loads a predecessor's state into a new file system, which must be attached to the kernel and
     /// continue the predecessor's clock. The only outside effect is to invalidate kernel caches, so
     /// the take-over can still be aborted.
     pub(crate) fn load(&self, saved: SavedFilesystem, extensions: Extensions) -> InheritedLocks {
-        let Extensions { v2, v3, v4, v5, v6 } = extensions;
+        let Extensions { v2, v3, v4, v5, v6, v7 } = extensions;
         let SavedLocks { registry, queues, deletions } = saved.locks;
         let mut registry = Registry::from_saved(registry);
         registry.looked_up = Convert::from_saved(v6.looked_up);
-        self.tree.load(saved.tree);
+        self.tree.load(saved.tree, v7);
         self.cache.lock().load(saved.view, v3, v4);
         if self.tree.behavior().fresh {
             // The predecessor may have let the kernel cache dentries.

@@ -19,6 +19,7 @@ use znodefs::{ErrorCode, OpCode};
 
 use super::{PendingReply, Service, Tree};
 use crate::formats::v1::SavedStale;
+use crate::formats::v7::Format7;
 use crate::formats::{Convert, convert, v1};
 use crate::kernel::Timer;
 use crate::metadata::permission::ProvedIdentities;
@@ -230,14 +231,15 @@ impl Stale {
         })
     }
 
-    pub(super) fn save(&self) -> SavedStale {
+    pub(super) fn save(&self) -> (SavedStale, Format7) {
         let state = self.state.lock();
-        SavedStale { known: state.known.save(), link: state.link.to_saved(), lost: state.lost }
+        let (known, v7) = state.known.save();
+        (SavedStale { known, link: state.link.to_saved(), lost: state.lost }, v7)
     }
 
-    pub(super) fn load(&self, saved: SavedStale) {
+    pub(super) fn load(&self, saved: SavedStale, v7: Format7) {
         let mut state = self.state.lock();
-        state.known.load(saved.known);
+        state.known.load(saved.known, v7);
         state.link = Link::from_saved(saved.link);
         state.lost = saved.lost;
     }
