@@ -1,12 +1,9 @@
 //! Limits what `-o stale` fetches when no program asks for it: a large value that keeps changing,
 //! such as a log, and the files that no program has read. No I/O; time is an input.
 
-use std::collections::BTreeMap;
-use std::num::NonZeroUsize;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
-
-use lru::LruCache;
 
 /// The rate limit of one account, in bytes a second. Values below this length are *small*, and are
 /// always fetched if a program has read them.
@@ -16,18 +13,35 @@ const RATE: u64 = 16 << 10;
 const BURST: Duration = Duration::from_secs(48);
 
 /// Files that are deleted while they wait would accumulate.
-const POSTPONED_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).unwrap();
+const POSTPONED_MAX: usize = 1 << 16;
 
 /// The accounts, by the znode that pays and whether they are for small values. A new rule in a
 /// directory must not wait for the large files beside it.
 #[derive(Default)]
 pub(super) struct Downloads(BTreeMap<(Arc<str>, bool), Account>);
 
+#[derive(Default)]
 struct Account {
     /// When the past downloads would have ended at the rate limit.
     paid_at: Duration,
-    /// The downloads that wait, oldest first, with their costs.
-    postponed: LruCache<Arc<str>, Duration>,
+    /// The downloads that wait, with their costs. The cheapest go first, so that a new rule does not
+    /// wait for a bulk copy.
+    postponed: BTreeSet<(Duration, Arc<str>)>,
+    /// The paths in `postponed`.
+    paths: HashSet<Arc<str>>,
+}
+
+impl Account {
+    fn postpone(&mut self, znode: &Arc<str>, cost: Duration) {
+        if self.paths.insert(znode.clone()) {
+            self.postponed.insert((cost, znode.clone()));
+        }
+        if self.postponed.len() > POSTPONED_MAX
+            && let Some((_, dearest)) = self.postponed.pop_last()
+        {
+            self.paths.remove(&dearest);
+        }
+    }
 }
 
 impl Downloads {
@@ -45,13 +59,12 @@ impl Downloads {
             return true;
         }
         let cost = Duration::from_micros(length as u64 * 1_000_000 / RATE);
-        let new = || Account { paid_at: now, postponed: LruCache::sparse(POSTPONED_MAX) };
-        let account = self.0.entry((payer.unwrap_or(znode).into(), is_small)).or_insert_with(new);
+        let account = self.0.entry((payer.unwrap_or(znode).into(), is_small)).or_default();
         let is_allowed = account.paid_at <= now + BURST;
         if is_allowed {
             account.paid_at = account.paid_at.max(now) + cost;
-        } else if !account.postponed.contains(znode) {
-            account.postponed.put(znode.clone(), cost);
+        } else {
+            account.postpone(znode, cost);
         }
         is_allowed
     }
@@ -62,9 +75,10 @@ impl Downloads {
         self.0.retain(|_, account| {
             let mut paid_at = account.paid_at.max(now);
             while paid_at <= now + BURST
-                && let Some((znode, cost)) = account.postponed.pop_lru()
+                && let Some((cost, znode)) = account.postponed.pop_first()
             {
                 paid_at += cost;
+                account.paths.remove(&znode);
                 due.push(znode);
             }
             paid_at > now
@@ -102,9 +116,8 @@ mod tests {
         };
         assert!(allow(1000, 1_000_000) && !allow(1001, 1_000_000));
         assert_eq!((0..200).filter(|name| allow(*name, 8 << 10)).count(), 97);
-        assert_eq!(
-            downloads.take_postponed(Duration::from_secs(1)),
-            ["/d/97".into(), "/d/98".into()]
-        );
+        assert!(!allow(999, 5));
+        let due = downloads.take_postponed(Duration::from_secs(1));
+        assert_eq!(due, ["/d/999".into(), "/d/100".into()]);
     }
 }
