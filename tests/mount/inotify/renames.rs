@@ -2,6 +2,8 @@
 
 mod replaced;
 
+use std::fs::File;
+use std::io::Write;
 use std::process::Command;
 
 use znodefs_tests::{Background, DebianZooKeeper, Directory, Process, wait_until};
@@ -64,6 +66,21 @@ fn only_a_rename_to_a_suffix_closes_its_file(mounts: &mut TwoMounts) {
     mounts.there.sh(others).ok();
     remote.wait_for("CREATE,ISDIR end");
     assert_eq!(remote.names_of("CLOSE_WRITE"), closed);
+}
+
+fn a_rename_to_a_suffix_closes_no_file_that_another_host_writes(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir q").ok();
+    let mut file = File::create(mounts.here.join("t")).unwrap();
+    mounts.here.sh("sync -d .").ok();
+    let watcher = Inotifywait::of(&mounts.there.join("q"));
+    mounts.there.sh("sync -d .; mv t q/i-@seq").ok();
+    mounts.here.sh("mkdir q/moved").ok();
+    watcher.wait_for("CREATE,ISDIR moved");
+    assert!(watcher.names_of("CLOSE_WRITE").is_empty());
+    file.write_all(b"job").unwrap();
+    drop(file);
+    wait_until("the close is reported", LIMIT, || !watcher.names_of("CLOSE_WRITE").is_empty());
+    assert_eq!(mounts.there.sh("cat q/i-0000000000").ok(), "job");
 }
 
 fn a_job_that_two_hosts_claim_by_renaming_runs_once(mounts: &mut TwoMounts) {
@@ -160,5 +177,6 @@ on_steady_znoded![
     the_source_may_have_the_name_of_a_removed_directory,
     with_an_option_a_renamed_file_is_closed_too,
     only_a_rename_to_a_suffix_closes_its_file,
+    a_rename_to_a_suffix_closes_no_file_that_another_host_writes,
     a_job_that_two_hosts_claim_by_renaming_runs_once,
 ];

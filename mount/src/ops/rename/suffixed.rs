@@ -49,9 +49,11 @@ pub(super) async fn try_move(
     let sources = std::slice::from_ref(&source);
     let operations = checked(move_subtree(sources, &to.path, None, renamer(fs)), sources)?;
     let mut acl = new_acls(&operations).next().map(|(_, acl)| acl.to_vec()).unwrap_or_default();
-    if fs.access.stores_metadata() && !to.is_plain && !acl.is_empty() {
+    let metadata = Metadata::of(&acl);
+    let is_closed = metadata.created != Some(Created::Open);
+    if is_closed && fs.access.stores_metadata() && !to.is_plain && !acl.is_empty() {
         // Other mounts see an ordinary rename, and must report the close of a new file.
-        acl = Metadata { created: Some(Created::Whole), ..Metadata::of(&acl) }.stored_in(&acl);
+        acl = Metadata { created: Some(Created::Whole), ..metadata }.stored_in(&acl);
     }
     let (mode, ttl_ms) = (suffix.create_mode(), suffix.time_to_live_ms());
     let new = CreateRequest::new(&to.path, source.data.clone(), acl, mode, ttl_ms);
