@@ -115,17 +115,19 @@ impl Transport {
     }
 
     /// Returns whether TCP is repeating bytes that the peer's machine has not acknowledged in time.
+    /// Bytes that this machine could not send, as without a route, are repeated as probes. A frozen
+    /// peer's machine answers those.
     #[cfg(target_os = "linux")]
     pub(crate) fn is_retransmitting(&self) -> bool {
-        // `tcpi_state`, `tcpi_ca_state` and `tcpi_retransmits` of `struct tcp_info`.
-        let mut info = [0_u8; 3];
+        // `tcpi_state`, `tcpi_ca_state`, `tcpi_retransmits` and `tcpi_probes` of `struct tcp_info`.
+        let mut info = [0_u8; 4];
         let mut length = info.len() as libc::socklen_t;
         let (socket, buffer) = (self.tcp.as_raw_fd(), info.as_mut_ptr().cast());
         // SAFETY: the kernel writes at most `length` bytes, and the descriptor is open.
         unsafe {
             libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, buffer, &raw mut length)
         };
-        info[2] > 0
+        info[2] > 0 || info[3] > 0
     }
 
     #[cfg(not(target_os = "linux"))]

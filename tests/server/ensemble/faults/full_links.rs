@@ -322,6 +322,23 @@ fn a_mount_behind_a_slow_link_writes_and_reads_long_values_on_zookeeper() {
 }
 
 #[test]
+#[ignore = "needs a link that is never late"]
+fn an_upload_waits_two_thirds_of_the_timeout_for_its_route() {
+    let Some(sites) = Sites::start(Servers::Znoded, CLIENTS) else { return };
+    let client = sites.client(1);
+    sites.link.narrow(0.5, ROUND_TRIP);
+    let value = Bytes::from(vec![0; VALUE]);
+    let upload = sites.runtime.spawn(async move { client.set_data("/", Some(value), None).await });
+    // The server's next sign of life is almost due.
+    pause(Duration::from_millis(2_500));
+    let server = sites.ensemble.network().expect("a network").address(1);
+    let cut = Command::new("ip").args(["route", "add", "unreachable", &server]).status();
+    assert!(cut.expect("iproute2").success());
+    pause(Duration::from_secs(5));
+    assert!(!upload.is_finished());
+}
+
+#[test]
 #[ignore = "takes two minutes"]
 fn a_transfer_may_take_longer_than_the_session_timeout() {
     mount_behind(Servers::Znoded, 0.25, 1);
