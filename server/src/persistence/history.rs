@@ -89,6 +89,15 @@ pub(crate) fn extent(data: &dyn Disk, log: &dyn Disk) -> Result<Extent, DiskErro
     Ok(Extent { since_ms, bytes })
 }
 
+/// Returns the lengths of the history's files on the log's device.
+pub(crate) fn lengths_beside_log(data: &dyn Disk, log: &dyn Disk) -> Result<Vec<u64>, DiskError> {
+    let mut files = list(log, parse_segment_name)?;
+    if data.device() == log.device() {
+        files.extend(list(data, parse_snapshot_name)?);
+    }
+    Ok(files.iter().filter_map(|file| file.history_length).collect())
+}
+
 /// Returns whether the log needs no snapshot.
 fn begins_with_empty_tree(log: &dyn Disk, segments: &[File]) -> bool {
     let first = segments.first().and_then(|first| header(log, &first.name, FileKind::Log));

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use znodefs::Zxid;
 
 use super::disk::{Disk, DiskError};
-use super::history::{RESERVED_FILES, retire};
+use super::history::{RESERVED_FILES, lengths_beside_log, retire};
 use super::log::reader::LogReader;
 use super::snapshot::files::SnapshotFiles;
 use super::snapshot::{SnapshotError, SnapshotInfo, parse_snapshot_name};
@@ -131,7 +131,7 @@ fn can_keep(data: &dyn Disk, log: &LogReader, oldest_kept: &SnapshotInfo, after:
 
 /// Returns whether the log's disk has room for the log up to the second next snapshot, and for as
 /// much again as the surplus log after `zxid`. One more snapshot must fit too: later ones take the
-/// space of those that are purged.
+/// space of those that are purged. The history gives way, so its space counts as free.
 fn has_room(data: &dyn Disk, log: &LogReader, zxid: Zxid) -> Result<bool, DiskError> {
     let (names, disk) = (snapshot_names(data)?, log.disk());
     let (Some((oldest, _)), Some((_, newest))) = (names.first(), names.last()) else {
@@ -145,7 +145,10 @@ fn has_room(data: &dyn Disk, log: &LogReader, zxid: Zxid) -> Result<bool, DiskEr
     let snapshot = if data.device() == disk.device() { data.length(newest)? } else { 0 };
     let bytes = snapshot + 2 * growth + surplus.iter().sum::<u64>();
     let files = (RESERVED_FILES + surplus.len()) as u64;
-    Ok(bytes <= disk.free_space()? && disk.free_files().is_none_or(|free| files <= free))
+    let history = lengths_beside_log(data, &**disk)?;
+    let has_space = bytes <= disk.free_space()?.saturating_add(history.iter().sum());
+    let has_files = |free: u64| files <= free.saturating_add(history.len() as u64);
+    Ok(has_space && disk.free_files().is_none_or(has_files))
 }
 
 /// Returns whether a [`purge`] may remove files whose space is needed now. Reads no file. A disk can

@@ -231,6 +231,19 @@ fn a_short_log_stays_for_a_learner_while_one_more_snapshot_fits() {
 }
 
 #[test]
+fn the_history_does_not_displace_the_log_for_a_learner() {
+    for (file, base) in [(format!("history.{}", name(1)), Zxid::ZERO), ("other".into(), zxid(50))] {
+        let disk = MemoryDisk::new(1);
+        let StorageParts { snapshots, reader, .. } = &sample(&disk);
+        reader.keep_after(vec![zxid(5)]);
+        disk.create_new(&file).unwrap().set_length(1 << 20).unwrap();
+        disk.set_capacity(Some(disk.used()));
+        purge(snapshots, reader, 1).unwrap();
+        assert_eq!(reader.base(), base, "{file}");
+    }
+}
+
+#[test]
 fn a_damaged_snapshot_does_not_keep_a_purge_urgent() {
     for (offset, keep) in [(1, 2), (HEADER_LENGTH as u64 + 10, 2), (1, 5)] {
         let disk = MemoryDisk::new(1);
