@@ -4,7 +4,7 @@
 //! need those names more than the backups. So for a moment, the room of a renamed file still belongs
 //! to its old name.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +24,9 @@ pub struct Move {
 
 #[derive(Default)]
 pub struct Moves {
-    /// Each with the end of its grace period.
-    by_old_name: HashMap<Arc<Path>, (Move, Option<Instant>)>,
+    /// The chain of renames that has vacated each name, oldest first. Each has the end of its
+    /// grace period.
+    by_old_name: HashMap<Arc<Path>, VecDeque<(Move, Option<Instant>)>>,
     /// The end of a grace period that starts now.
     deadline: Option<Instant>,
 }
@@ -34,13 +35,21 @@ impl Moves {
     /// Sets the time, and forgets the moves that are too old.
     pub fn advance(&mut self, now: Instant) {
         self.deadline = Some(now + GRACE_PERIOD);
-        self.by_old_name.retain(|_, (_, deadline)| Some(now) < *deadline);
+        self.retain(|(_, deadline)| Some(now) < *deadline);
     }
 
-    /// In a chain such as `mv f f.old; mv t f`, the backup is the file that was renamed first.
+    fn retain(&mut self, keep: impl Fn(&(Move, Option<Instant>)) -> bool) {
+        self.by_old_name.retain(|_, chain| {
+            chain.retain(&keep);
+            !chain.is_empty()
+        });
+    }
+
+    /// After `mv f.1 f.2; mv f f.1`, both files hold room for `f`.
     pub fn add(&mut self, old_name: Arc<Path>, moved: Move) {
-        let first = self.by_old_name.remove(&moved.path).unwrap_or((moved, self.deadline));
-        self.by_old_name.insert(old_name, first);
+        let mut chain = self.by_old_name.remove(&moved.path).unwrap_or_default();
+        chain.push_back((moved, self.deadline));
+        self.by_old_name.insert(old_name, chain);
     }
 
     pub fn has(&self, old_name: &Path) -> bool {
@@ -49,13 +58,16 @@ impl Moves {
 
     /// Leaves their room to the files in the target of a new link, which must stay complete.
     pub fn keep_within(&mut self, target: &Path) {
-        self.by_old_name.retain(|_, (moved, _)| !moved.path.starts_with(target));
+        self.retain(|(moved, _)| !moved.path.starts_with(target));
     }
 
-    /// Removes and returns the moves whose old names need room.
+    /// Removes and returns the oldest move of each name that needs room.
     pub fn take(&mut self, needs_room: impl Fn(&Path) -> bool) -> Vec<(Arc<Path>, Move)> {
-        let taken = self.by_old_name.extract_if(|old_name, _| needs_room(old_name));
-        taken.map(|(old_name, (moved, _))| (old_name, moved)).collect()
+        let chains = self.by_old_name.iter_mut().filter(|(old_name, _)| needs_room(old_name));
+        let oldest = chains.filter_map(|(name, chain)| Some((name.clone(), chain.pop_front()?.0)));
+        let taken = oldest.collect();
+        self.by_old_name.retain(|_, chain| !chain.is_empty());
+        taken
     }
 }
 

@@ -80,6 +80,29 @@ fn a_backup_gives_its_room_to_the_new_file() {
 }
 
 #[test]
+fn a_smaller_old_backup_does_not_cost_the_new_file_its_room() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    for renames in ["mv f f.1", "mv f.1 f.2; mv f f.1"] {
+        let server = Znoded::start();
+        let mut world = World::of(&server);
+        let disk = world.use_disk(|path| SmallDisk::mount(path, 1));
+        world.write("seq 1500 > f; echo older > f.1; touch flag");
+        let _mirror = world.mirror("");
+        world.catch_up();
+        disk.fill();
+        world.write(&format!("{renames}; rm flag"));
+        wait_until("the renames arrive", LIMIT, || !world.copy.join("flag").exists());
+        let value = "x".repeat(6000);
+        world.sh(&format!("znode create /app/f {value}")).ok();
+        wait_for_text(&world.copy.join("f"), &value);
+        disk.free();
+        world.wait_until_equal();
+    }
+}
+
+#[test]
 fn a_backup_gives_its_inode_to_a_larger_file() {
     if !Feature::Tmpfs.is_available() {
         return;

@@ -60,8 +60,13 @@ impl LocalCopy {
         }
         let is_short = self.unwritten.may_have_length(stat.st_size as usize);
         let contents = is_short.then(|| fingerprint(&old)).flatten();
-        // A local user may have linked a file from outside the copy.
-        let fits = |new: &&File| new.attributes == self.attributes(&stat) && stat.st_nlink == 1;
+        // A local user may have linked a file from outside the copy. And a replaced file must free
+        // as much room as a removal would, since no backup could give it back.
+        let fits = |new: &&File| {
+            new.attributes == self.attributes(&stat)
+                && stat.st_nlink == 1
+                && self.stat_of(&new.step.path).is_none_or(|it| it.st_blocks >= stat.st_blocks)
+        };
         let step =
             self.unwritten.with_contents(path, contents).filter(fits).map(|it| it.step.clone());
         if let Some(step) = step
@@ -84,10 +89,20 @@ impl LocalCopy {
         Err(Reason::Renamed(new_name))
     }
 
-    /// Removes the renamed files whose old names need their room, and writes those names.
+    /// Removes renamed files until their old names have room, and writes those names.
     pub(super) fn reclaim_room(&mut self, mut note: impl FnMut(Change)) {
+        loop {
+            let moves = self.moves.take(|it| self.unwritten.get(it).is_some());
+            if moves.is_empty() {
+                return;
+            }
+            self.give_room(moves, &mut note);
+        }
+    }
+
+    fn give_room(&mut self, moves: Vec<(Arc<Path>, Move)>, mut note: impl FnMut(Change)) {
         let mut files = Vec::new();
-        for (old_name, moved) in self.moves.take(|it| self.unwritten.get(it).is_some()) {
+        for (old_name, moved) in moves {
             let identity = |stat: FileStat| (stat.st_ino, stat.st_mtime, stat.st_mtime_nsec);
             let path = moved.path;
             if let Some(File { step, attributes, data: Some(data), .. }) =
