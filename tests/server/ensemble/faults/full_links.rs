@@ -322,20 +322,34 @@ fn a_mount_behind_a_slow_link_writes_and_reads_long_values_on_zookeeper() {
 }
 
 #[test]
-#[ignore = "needs a link that is never late"]
+#[ignore = "takes half a minute"]
 fn an_upload_waits_two_thirds_of_the_timeout_for_its_route() {
     let Some(sites) = Sites::start(Servers::Znoded, CLIENTS) else { return };
-    let client = sites.client(1);
-    sites.link.narrow(0.5, ROUND_TRIP);
-    let value = Bytes::from(vec![0; VALUE]);
-    let upload = sites.runtime.spawn(async move { client.set_data("/", Some(value), None).await });
-    // The server's next sign of life is almost due.
-    pause(Duration::from_millis(2_500));
+    let directory = Directory::new();
+    std::fs::write(directory.join("value"), vec![0; VALUE]).expect("a file");
+    // Distance makes the upload slow. After a lost packet, TCP would retransmit and not probe.
+    sites.link.narrow(1000.0, Duration::from_secs(1));
+    let mut command = Command::new(binary("znode"));
+    command.args([
+        "--servers",
+        &sites.ensemble.address(1),
+        "--timeout",
+        "30s",
+        "set",
+        "/",
+        "--file",
+    ]);
+    let upload = Process::spawn(command.arg(directory.join("value")), &directory.join("log"));
+    // The server sends nothing more, and silence alone would end the connection 20 s after its
+    // reply to the ping, which takes three round trips.
+    pause(Duration::from_millis(6_500));
     let server = sites.ensemble.network().expect("a network").address(1);
     let cut = Command::new("ip").args(["route", "add", "unreachable", &server]).status();
     assert!(cut.expect("iproute2").success());
-    pause(Duration::from_secs(5));
-    assert!(!upload.is_finished());
+    pause(Duration::from_millis(18_500));
+    let sockets = Command::new("ss").args(["-Htn", "state", "established"]).output();
+    let sockets = String::from_utf8(sockets.expect("iproute2").stdout).expect("text");
+    assert!(sockets.contains(&sites.ensemble.address(1)), "{}", upload.log_text());
 }
 
 #[test]
