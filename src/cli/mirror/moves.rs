@@ -45,10 +45,13 @@ impl Moves {
         });
     }
 
-    /// After `mv f.1 f.2; mv f f.1`, both files hold room for `f`.
+    /// A name gets back no more room than its own file took. So after `mv f f.old; mv t f`, the name
+    /// `t` can displace `f` only if `f.old` is smaller.
     pub fn add(&mut self, old_name: Arc<Path>, moved: Move) {
         let mut chain = self.by_old_name.remove(&moved.path).unwrap_or_default();
-        chain.push_back((moved, self.deadline));
+        if chain.iter().all(|(earlier, _)| earlier.stat.st_blocks < moved.stat.st_blocks) {
+            chain.push_back((moved, self.deadline));
+        }
         self.by_old_name.insert(old_name, chain);
     }
 

@@ -103,6 +103,25 @@ fn a_smaller_old_backup_does_not_cost_the_new_file_its_room() {
 }
 
 #[test]
+fn the_next_temporary_file_does_not_displace_a_published_one() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let mut world = World::of(&server);
+    let disk = world.use_disk(|path| SmallDisk::mount(path, 1));
+    world.write("echo old > f; echo new > t");
+    let mirror = world.mirror("");
+    world.catch_up();
+    disk.fill();
+    world.write("mv -b t f");
+    wait_for_text(&world.copy.join("f"), "new\n");
+    world.sh(&format!("znode create /app/t {}", "x".repeat(6000))).ok();
+    mirror.wait_for_log("copy/t': No space left on device");
+    assert_eq!(world.sh("cat copy/f").ok(), "new\n");
+}
+
+#[test]
 fn a_backup_gives_its_inode_to_a_larger_file() {
     if !Feature::Tmpfs.is_available() {
         return;
