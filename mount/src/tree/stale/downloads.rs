@@ -24,22 +24,23 @@ pub(super) struct Downloads(BTreeMap<(Arc<str>, bool), Account>);
 struct Account {
     /// When the past downloads would have ended at the rate limit.
     paid_at: Duration,
-    /// The downloads that wait, with their costs. The cheapest go first, so that a new rule does not
-    /// wait for a bulk copy.
-    postponed: BTreeSet<(Duration, Arc<str>)>,
+    /// The downloads that wait, with their turns and costs.
+    postponed: BTreeSet<(Duration, Arc<str>, Duration)>,
     /// The paths in `postponed`.
     paths: HashSet<Arc<str>>,
 }
 
 impl Account {
-    fn postpone(&mut self, znode: &Arc<str>, cost: Duration) {
+    /// Fair queueing: a download's turn is when it would end if all that wait shared the rate. So a
+    /// new rule does not wait for a bulk copy, and busy small files starve no larger one.
+    fn postpone(&mut self, znode: &Arc<str>, cost: Duration, now: Duration) {
         if self.paths.insert(znode.clone()) {
-            self.postponed.insert((cost, znode.clone()));
+            self.postponed.insert((now + cost * self.paths.len() as u32, znode.clone(), cost));
         }
         if self.postponed.len() > POSTPONED_MAX
-            && let Some((_, dearest)) = self.postponed.pop_last()
+            && let Some((_, last, _)) = self.postponed.pop_last()
         {
-            self.paths.remove(&dearest);
+            self.paths.remove(&last);
         }
     }
 }
@@ -64,7 +65,7 @@ impl Downloads {
         if is_allowed {
             account.paid_at = account.paid_at.max(now) + cost;
         } else {
-            account.postpone(znode, cost);
+            account.postpone(znode, cost, now);
         }
         is_allowed
     }
@@ -75,7 +76,7 @@ impl Downloads {
         self.0.retain(|_, account| {
             let mut paid_at = account.paid_at.max(now);
             while paid_at <= now + BURST
-                && let Some((cost, znode)) = account.postponed.pop_first()
+                && let Some((_, znode, cost)) = account.postponed.pop_first()
             {
                 paid_at += cost;
                 account.paths.remove(&znode);
@@ -118,6 +119,21 @@ mod tests {
         assert_eq!((0..200).filter(|name| allow(*name, 8 << 10)).count(), 97);
         assert!(!allow(999, 5));
         let due = downloads.take_postponed(Duration::from_secs(1));
-        assert_eq!(due, ["/d/999".into(), "/d/100".into()]);
+        assert_eq!(due, ["/d/999".into(), "/d/97".into()]);
+    }
+
+    #[test]
+    fn busy_files_do_not_starve_a_larger_one() {
+        let (mut downloads, rule) = (Downloads::default(), Arc::from("/d/rule"));
+        let is_fetched = |second: u64| {
+            let now = Duration::from_secs(second);
+            let mut due = downloads.take_postponed(now);
+            due.extend((0..10).map(|busy| format!("/d/{busy}").into()));
+            due.extend((second == 30).then(|| Arc::clone(&rule)));
+            let length = |znode: &Arc<str>| if *znode == rule { 8_000 } else { 6_000 };
+            due.retain(|znode| downloads.allow(znode, Some("/d"), length(znode), now));
+            due.contains(&rule)
+        };
+        assert!((0..60).position(is_fetched).is_some_and(|second| second > 30));
     }
 }
