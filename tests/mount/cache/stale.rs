@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use znodefs::CreateMode;
 use znodefs_tests::{
-    DebianZooKeeper, Directory, Ensemble, Mount, Process, Proxy, Server, Shell, WireClient, Znoded,
-    binary, wait_for, wait_until,
+    DebianZooKeeper, Directory, Ensemble, LastRelease, Mount, Process, Proxy, Server, Shell,
+    WireClient, Znoded, binary, wait_for, wait_until,
 };
 
 use crate::{LIMIT, statistic};
@@ -172,6 +172,27 @@ fn a_directory_whose_files_were_all_read_stays_complete() {
 }
 
 #[test]
+fn a_directory_stays_complete_in_take_overs_with_the_last_release() {
+    let Some(release) = LastRelease::find() else { return };
+    let server = Znoded::start();
+    let (there, proxy) = (server.mount(&[]), Proxy::of(&server.address()));
+    let arguments = ["-o", "stale=1h,timeout=4", proxy.address()];
+    there.sh("mkdir rules; echo 0 > rules/0").ok();
+    let mut here = release.mount(proxy.address(), &arguments[..2]);
+    wait_until_refreshed(&here);
+    here.sh("cat rules/*").ok();
+    let (old, new) = (release.binary("znode-mount"), binary("znode-mount"));
+    for (number, program) in (1..).zip([&new, &new, &old]) {
+        here.take_over_by(program, &arguments);
+        wait_until_refreshed(&here);
+        there.sh(&format!("echo {number} > rules/{number}")).ok();
+        wait_until_refreshed(&here);
+    }
+    cut(&proxy, &here);
+    assert_eq!(here.sh("cat rules/*").ok(), "0\n1\n2\n3\n");
+}
+
+#[test]
 fn large_new_files_share_the_rate_limit_of_their_directory() {
     let server = Znoded::start();
     let (here, there, _proxy) = behind_proxy(&server, "stale=1h");
@@ -197,6 +218,19 @@ fn small_new_files_share_that_limit_also_in_new_subdirectories() {
     wait_until_refreshed(&here);
     let bytes = statistic(&here, "stale_bytes");
     assert!((700_000..1_100_000 + (now() - began) * 16_384).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn a_tiny_new_file_does_not_wait_for_a_bulk_copy() {
+    let server = Znoded::start();
+    let (here, there, proxy) = behind_proxy(&server, "stale=1h,timeout=4");
+    wait_until_refreshed(&here);
+    here.sh("ls app/empty").ok();
+    there.sh("cd app/empty; head --bytes=15000 /dev/zero | tee $(seq 200) > /dev/null").ok();
+    there.sh("echo allow > app/empty/rule").ok();
+    cut(&proxy, &here);
+    assert_eq!(here.sh("cat app/empty/rule").ok(), "allow\n");
+    here.sh("cat app/empty/* > /dev/null").fails(TIMED_OUT);
 }
 
 #[test]
