@@ -45,8 +45,9 @@ impl Moves {
         });
     }
 
-    /// A name gets back no more room than its own file took. So after `mv f f.old; mv t f`, the name
-    /// `t` can displace `f` only if `f.old` is smaller.
+    /// The old name inherits the chain of the new one. The moved file joins it only if it is larger
+    /// than each file there. So after `mv f f.old; mv t f`, the name `t` can displace `f` only if
+    /// `f.old` is smaller.
     pub fn add(&mut self, old_name: Arc<Path>, moved: Move) {
         let mut chain = self.by_old_name.remove(&moved.path).unwrap_or_default();
         if chain.iter().all(|(earlier, _)| earlier.stat.st_blocks < moved.stat.st_blocks) {
