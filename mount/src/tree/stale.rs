@@ -294,17 +294,17 @@ impl Tree {
             let now = self.now();
             let (is_idle, due) = {
                 let known = &mut stale.state.lock().known;
-                downloads.take_postponed(now).iter().for_each(|path| known.complete(path));
+                let postponed =
+                    downloads.take_postponed(WINDOW.get(), |path| known.missing_length(path), now);
                 let mut due = known.take_due(WINDOW.get());
-                let is_idle = due.is_empty();
+                let is_idle = postponed.is_empty() && due.is_empty();
                 due.retain(|(read, path)| {
                     *read != Read::Data
                         || downloads.allow(path, known.payer(path), known.length(path), now)
                 });
-                (is_idle, due)
+                (is_idle, postponed.into_iter().map(|path| (Read::Data, path)).chain(due))
             };
-            let sent: Vec<_> =
-                due.iter().map(|(read, path)| self.send(&read.request(path))).collect();
+            let sent: Vec<_> = due.map(|(read, path)| self.send(&read.request(&path))).collect();
             // The results are not needed here: `Stale::deliver` caches each reply as it arrives.
             for reply in sent {
                 let _ = reply.await;

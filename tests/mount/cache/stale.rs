@@ -234,6 +234,25 @@ fn a_tiny_new_file_does_not_wait_for_a_bulk_copy() {
 }
 
 #[test]
+fn busy_files_do_not_starve_a_new_one_on_a_distant_link() {
+    let server = Znoded::start();
+    let (here, _there, proxy) = behind_proxy(&server, "stale=1h");
+    wait_until_refreshed(&here);
+    here.sh("ls app/empty").ok();
+    let mut client = WireClient::connect(&server.address());
+    client.create("/app/empty/burst", Some(&vec![0; 820_000]));
+    wait_until("the burst is used up", LIMIT, || statistic(&here, "stale_bytes") > 820_000);
+    proxy.delay(Duration::from_millis(150));
+    let busy = ["/app/empty/a", "/app/empty/b", "/app/empty/c"];
+    busy.iter().for_each(|path| client.create(path, Some(&[0; 20_000])));
+    client.create("/app/empty/new", Some(&vec![0; 500_000]));
+    wait_until("the new file is fetched", LIMIT, || {
+        busy.iter().for_each(|path| client.set(path, Some(&[0; 20_000])));
+        statistic(&here, "stale_bytes") > 1_320_000
+    });
+}
+
+#[test]
 fn unread_files_displace_nothing_that_was_read() {
     let server = Znoded::start();
     let (here, there, proxy) = behind_proxy(&server, "stale=1h,timeout=4,cache_size=100K");

@@ -30,8 +30,19 @@ pub(super) struct Downloads(BTreeMap<(Arc<str>, bool), Account>);
 struct Account {
     /// When the past downloads would have ended at the rate limit.
     paid_at: Duration,
-    /// The downloads that wait, oldest first, with their costs.
-    postponed: LruCache<Arc<str>, Duration>,
+    /// The downloads that wait, oldest first. No other passes them.
+    postponed: LruCache<Arc<str>, ()>,
+}
+
+impl Account {
+    fn has_credit(&self, now: Duration) -> bool {
+        self.paid_at <= now + BURST
+    }
+
+    fn charge(&mut self, length: usize, now: Duration) {
+        let cost = Duration::from_micros(length as u64 * 1_000_000 / RATE);
+        self.paid_at = self.paid_at.max(now) + cost;
+    }
 }
 
 impl Downloads {
@@ -48,32 +59,39 @@ impl Downloads {
         if length <= FREE_LENGTH || is_small && payer.is_none() {
             return true;
         }
-        let cost = Duration::from_micros(length as u64 * 1_000_000 / RATE);
         let new = || Account { paid_at: now, postponed: LruCache::sparse(POSTPONED_MAX) };
         let account = self.0.entry((payer.unwrap_or(znode).into(), is_small)).or_insert_with(new);
-        let is_allowed = account.paid_at <= now + BURST;
+        let is_allowed = account.postponed.is_empty() && account.has_credit(now);
         if is_allowed {
-            account.paid_at = account.paid_at.max(now) + cost;
+            account.charge(length, now);
         } else if !account.postponed.contains(znode) {
-            account.postponed.put(znode.clone(), cost);
+            account.postponed.put(znode.clone(), ());
         }
         is_allowed
     }
 
-    /// Removes and returns as many postponed downloads as the rate limits allow now.
-    pub(super) fn take_postponed(&mut self, now: Duration) -> Vec<Arc<str>> {
-        let mut due = Vec::new();
+    /// Allows and returns up to `count` postponed downloads whose turn has come. `missing_length`
+    /// returns the length of a value that is still needed; the others cost nothing.
+    pub(super) fn take_postponed(
+        &mut self,
+        count: usize,
+        missing_length: impl Fn(&str) -> Option<usize>,
+        now: Duration,
+    ) -> Vec<Arc<str>> {
+        let mut allowed = Vec::new();
         self.0.retain(|_, account| {
-            let mut paid_at = account.paid_at.max(now);
-            while paid_at <= now + BURST
-                && let Some((znode, cost)) = account.postponed.pop_lru()
+            while allowed.len() < count
+                && account.has_credit(now)
+                && let Some((znode, ())) = account.postponed.pop_lru()
             {
-                paid_at += cost;
-                due.push(znode);
+                if let Some(length) = missing_length(&znode) {
+                    account.charge(length, now);
+                    allowed.push(znode);
+                }
             }
-            paid_at > now
+            account.paid_at > now || !account.postponed.is_empty()
         });
-        due
+        allowed
     }
 
     pub(super) fn next_time(&self) -> Option<Duration> {
@@ -89,17 +107,20 @@ mod tests {
     #[test]
     fn a_large_value_that_keeps_changing_is_fetched_rarely_and_once_more_at_the_end() {
         let (mut downloads, log) = (Downloads::default(), Arc::from("/log"));
-        let times = (0..1200).map(|half| Duration::from_millis(500 * half));
-        let fetched = times.filter(|now| downloads.allow(&log, None, 500_000, *now)).count();
+        let mut fetched = 0;
+        for now in (0..1200).map(|half| Duration::from_millis(500 * half)) {
+            fetched += downloads.take_postponed(8, |_| Some(500_000), now).len();
+            fetched += usize::from(downloads.allow(&log, None, 500_000, now));
+        }
         assert!((20..=23).contains(&fetched), "{fetched} times in ten minutes");
         let time = downloads.next_time().unwrap();
-        assert_eq!(downloads.take_postponed(time), [Arc::from("/log")]);
-        assert!(downloads.allow(&log, None, 500_000, time) && downloads.next_time().is_none());
+        assert_eq!(downloads.take_postponed(8, |_| Some(500_000), time), [Arc::from("/log")]);
+        assert!(downloads.next_time().is_none());
         assert!((0..1000).all(|_| downloads.allow(&log, None, 1000, time)));
     }
 
-    #[test]
-    fn unread_files_take_turns_and_small_ones_do_not_wait_for_large_ones() {
+    /// Returns the downloads after 200 new files of 8 KiB in `/d`, of which the first 97 are allowed.
+    fn with_backlog() -> Downloads {
         let mut downloads = Downloads::default();
         let mut allow = |name: usize, length| {
             downloads.allow(&format!("/d/{name}").into(), Some("/d"), length, Duration::ZERO)
@@ -107,9 +128,28 @@ mod tests {
         assert!(allow(1000, 1_000_000) && !allow(1001, 1_000_000));
         assert_eq!((0..200).filter(|name| allow(*name, 8 << 10)).count(), 97);
         assert!(allow(999, FREE_LENGTH), "a new rule does not wait for a bulk copy");
-        assert_eq!(
-            downloads.take_postponed(Duration::from_secs(1)),
-            ["/d/97".into(), "/d/98".into()]
-        );
+        downloads
+    }
+
+    #[test]
+    fn unread_files_take_turns_and_small_ones_do_not_wait_for_large_ones() {
+        let (mut downloads, now) = (with_backlog(), Duration::from_secs(1));
+        assert!(!downloads.allow(&"/d/busy".into(), Some("/d"), 8 << 10, now));
+        let allowed = downloads.take_postponed(8, |_| Some(8 << 10), now);
+        assert_eq!(allowed, ["/d/97".into(), "/d/98".into()]);
+    }
+
+    #[test]
+    fn files_that_were_deleted_while_they_waited_delay_no_other() {
+        let missing_length = |znode: &str| (znode == "/d/199").then_some(8 << 10);
+        let allowed = with_backlog().take_postponed(8, missing_length, Duration::from_secs(1));
+        assert_eq!(allowed, ["/d/199".into()]);
+    }
+
+    #[test]
+    fn what_exceeds_the_count_keeps_its_turn() {
+        let (mut downloads, now) = (with_backlog(), Duration::from_secs(1000));
+        assert_eq!(downloads.take_postponed(0, |_| Some(8 << 10), now), []);
+        assert_eq!(downloads.take_postponed(1, |_| Some(8 << 10), now), ["/d/1001".into()]);
     }
 }

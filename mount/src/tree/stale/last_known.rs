@@ -352,9 +352,10 @@ impl LastKnown {
         requests
     }
 
-    /// Schedules the requests for whatever a cached znode lacks of its ACL, data and children.
-    pub(super) fn complete(&mut self, znode: &str) {
-        self.request(znode, Parts::default());
+    /// Returns the length of a znode's value, if the cache lacks that value and can fetch it.
+    pub(super) fn missing_length(&self, znode: &str) -> Option<usize> {
+        let entry = self.entries.peek(znode).filter(|_| self.is_connected)?;
+        entry.missing().data.then(|| entry.length())
     }
 
     /// Returns the last known length of a znode's value.

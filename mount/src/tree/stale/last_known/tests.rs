@@ -218,9 +218,10 @@ fn a_postponed_download_is_made_later() {
     rig.known.take_due(8);
     rig.send(Read::Stat, "/d/a");
     assert_eq!(rig.known.take_due(8), [(Read::Data, "/d/a".into())]);
-    rig.known.complete("/d/a");
-    rig.refresh();
+    assert_eq!(rig.known.missing_length("/d/a"), Some(1));
+    rig.send(Read::Data, "/d/a");
     assert_eq!(rig.recall(Read::Data, "/d/a"), "2");
+    assert_eq!(rig.known.missing_length("/d/a"), None);
 }
 
 #[test]
