@@ -39,8 +39,12 @@ impl Account {
         self.paid_at <= now + BURST
     }
 
+    /// Large values pay only for whole seconds.
     fn charge(&mut self, length: usize, now: Duration) {
-        let cost = Duration::from_micros(length as u64 * 1_000_000 / RATE);
+        let cost = match length as u64 {
+            small @ ..RATE => Duration::from_micros(small * 1_000_000 / RATE),
+            large => Duration::from_secs(large / RATE),
+        };
         self.paid_at = self.paid_at.max(now) + cost;
     }
 }
@@ -117,6 +121,13 @@ mod tests {
         assert_eq!(downloads.take_postponed(8, |_| Some(500_000), time), [Arc::from("/log")]);
         assert!(downloads.next_time().is_none());
         assert!((0..1000).all(|_| downloads.allow(&log, None, 1000, time)));
+    }
+
+    #[test]
+    fn a_value_below_twice_the_rate_is_fetched_every_second() {
+        let (mut downloads, status) = (Downloads::default(), Arc::from("/status"));
+        let mut times = (0..1000).map(Duration::from_secs);
+        assert!(times.all(|now| downloads.allow(&status, None, 32_000, now)));
     }
 
     /// Returns the downloads after 200 new files of 8 KiB in `/d`, of which the first 97 are allowed.
