@@ -99,7 +99,8 @@ pub enum Loss {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deletion {
-    pub zxid: Zxid,
+    /// Servers before ZooKeeper 3.9 do not send it.
+    pub zxid: Option<Zxid>,
     /// Whether the znode had a value that the mirror never fetched.
     pub is_unfetched: bool,
 }

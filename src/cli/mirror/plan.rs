@@ -209,9 +209,9 @@ impl Plan {
             self.schedule.links.event(&local, event.zxid, !is_write);
             if let Some(planned) = self.entries.get_mut(&*local) {
                 planned.is_unfetched |= is_write;
-                if let (EventType::NodeDeleted, Some(zxid)) = (event.event_type, event.zxid) {
-                    self.deleted
-                        .insert(local, Deletion { zxid, is_unfetched: planned.is_unfetched });
+                if event.event_type == EventType::NodeDeleted {
+                    let is_unfetched = planned.is_unfetched;
+                    self.deleted.insert(local, Deletion { zxid: event.zxid, is_unfetched });
                 }
             }
             self.examine(&event.path, since);

@@ -137,9 +137,10 @@ impl Unwritten {
         old: &Path,
         contents: Option<Fingerprint>,
     ) -> Option<&File> {
-        let equal = self.with_contents(old, contents).filter(|new| new.czxid == deletion.zxid);
+        let zxid = deletion.zxid?;
+        let equal = self.with_contents(old, contents).filter(|new| new.czxid == zxid);
         equal.or_else(|| {
-            let new = self.find(Key::Created(deletion.zxid), old)?;
+            let new = self.find(Key::Created(zxid), old)?;
             let is_written = deletion.is_unfetched || new.step.zxid > Some(new.czxid);
             (is_written || Some(new.contents) == contents).then_some(new)
         })

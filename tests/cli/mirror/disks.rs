@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use znodefs_tests::{Feature, Server, SmallDisk, Znoded, wait_until};
+use znodefs_tests::{DebianZooKeeper, Feature, Server, SmallDisk, Znoded, wait_until};
 
 use crate::world::{Events, LIMIT, Service, World, wait_for_text};
 
@@ -237,6 +237,32 @@ fn a_deletion_that_only_resembles_a_rename_does_not_wait_for_room() {
     world.write("rm count");
     gone("count");
     assert_eq!(world.sh("cat copy/a copy/b").ok(), "a\nb\n");
+}
+
+fn removes_a_file_whose_copy_has_no_room(server: &dyn Server) {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let mut world = World::of(server);
+    let disk = world.use_disk(|path| SmallDisk::mount(path, 1));
+    world.write("echo secret > key");
+    let mirror = world.mirror("");
+    world.catch_up();
+    disk.fill();
+    world.write("install -m 600 key key.revoked");
+    mirror.wait_for_log("copy/key.revoked': No space left on device");
+    world.write("rm key");
+    wait_until("the removal arrives", LIMIT, || !world.copy.join("key").exists());
+}
+
+#[test]
+fn a_removal_does_not_wait_for_an_earlier_copy_on_znoded() {
+    removes_a_file_whose_copy_has_no_room(&Znoded::start());
+}
+
+#[test]
+fn a_removal_does_not_wait_for_an_earlier_copy_on_zookeeper() {
+    removes_a_file_whose_copy_has_no_room(&DebianZooKeeper::start());
 }
 
 #[test]
