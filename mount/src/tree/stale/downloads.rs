@@ -22,6 +22,10 @@ const BURST: Duration = Duration::from_secs(48);
 /// Files that are deleted while they wait would accumulate.
 const POSTPONED_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).unwrap();
 
+fn is_small(length: usize) -> bool {
+    (length as u64) < RATE
+}
+
 /// The accounts, by the znode that pays and whether they are for small values. A new rule in a
 /// directory must not wait for the large files beside it.
 #[derive(Default)]
@@ -59,12 +63,12 @@ impl Downloads {
         length: usize,
         now: Duration,
     ) -> bool {
-        let is_small = (length as u64) < RATE;
-        if length <= FREE_LENGTH || is_small && payer.is_none() {
+        if length <= FREE_LENGTH || is_small(length) && payer.is_none() {
             return true;
         }
         let new = || Account { paid_at: now, postponed: LruCache::sparse(POSTPONED_MAX) };
-        let account = self.0.entry((payer.unwrap_or(znode).into(), is_small)).or_insert_with(new);
+        let key = (payer.unwrap_or(znode).into(), is_small(length));
+        let account = self.0.entry(key).or_insert_with(new);
         let is_allowed = account.postponed.is_empty() && account.has_credit(now);
         if is_allowed {
             account.charge(length, now);
@@ -83,12 +87,15 @@ impl Downloads {
         now: Duration,
     ) -> Vec<Arc<str>> {
         let mut allowed = Vec::new();
-        self.0.retain(|_, account| {
+        self.0.retain(|(_, is_for_small), account| {
             while allowed.len() < count
                 && account.has_credit(now)
                 && let Some((znode, ())) = account.postponed.pop_lru()
             {
-                if let Some(length) = missing_length(&znode) {
+                // Each new length comes to `allow`, so a value that has grown waits in its new account.
+                if let Some(length) = missing_length(&znode)
+                    && is_small(length) == *is_for_small
+                {
                     account.charge(length, now);
                     allowed.push(znode);
                 }
@@ -158,9 +165,16 @@ mod tests {
     }
 
     #[test]
+    fn small_files_do_not_pay_for_one_that_has_grown_while_it_waited() {
+        let missing_length = |znode: &str| Some(if znode == "/d/97" { 900_000 } else { 8 << 10 });
+        let allowed = with_backlog().take_postponed(8, missing_length, Duration::from_secs(1));
+        assert_eq!(allowed, ["/d/98".into(), "/d/99".into()]);
+    }
+
+    #[test]
     fn what_exceeds_the_count_keeps_its_turn() {
         let (mut downloads, now) = (with_backlog(), Duration::from_secs(1000));
-        assert_eq!(downloads.take_postponed(0, |_| Some(8 << 10), now), []);
-        assert_eq!(downloads.take_postponed(1, |_| Some(8 << 10), now), ["/d/1001".into()]);
+        assert_eq!(downloads.take_postponed(1, |_| Some(8 << 10), now), ["/d/97".into()]);
+        assert_eq!(downloads.take_postponed(1, |_| Some(8 << 10), now), ["/d/98".into()]);
     }
 }
