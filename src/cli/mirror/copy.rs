@@ -306,8 +306,8 @@ impl LocalCopy {
     ) -> Result<Option<ChangeKind>, Reason> {
         let known = self.unwritten.forget(&step.path);
         self.failures.begin(step)?;
-        if let Action::Remove(Loss::Deleted(deletion)) = step.action
-            && let Some(arrival) = self.move_or_hold(&step.path, deletion, known)?
+        if let Action::Remove(loss @ (Loss::Deleted(_) | Loss::Missed)) = step.action
+            && let Some(arrival) = self.move_or_hold(&step.path, loss, known)?
         {
             note(arrival);
             return Ok(Some(ChangeKind::Deleted));

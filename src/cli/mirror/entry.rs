@@ -91,16 +91,17 @@ pub enum Action {
 /// Why an entry is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// Its znode was deleted. The details are known only from an event.
+    /// Its znode was deleted. The details are known only from an event with a zxid.
     Deleted(Option<Deletion>),
+    /// Its znode was deleted while the mirror received no events.
+    Missed,
     /// The host may no longer read its znode.
     Denied,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deletion {
-    /// Servers before ZooKeeper 3.9 do not send it.
-    pub zxid: Option<Zxid>,
+    pub zxid: Zxid,
     /// Whether the znode had a value that the mirror never fetched.
     pub is_unfetched: bool,
 }

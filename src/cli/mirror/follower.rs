@@ -56,6 +56,8 @@ pub struct Settings {
 
 /// Why a plan has ended.
 enum Stop {
+    /// The time for the next comparison has come.
+    Due,
     /// The next plan starts as soon as a server answers.
     Again,
     /// The tree cannot be mirrored for this reason.
@@ -151,13 +153,16 @@ impl Follower<'_> {
     /// Keeps the copy up to date. With `once`, returns the problems that remain after one
     /// comparison.
     pub async fn run(&mut self) -> Result<Vec<String>, Failure> {
+        let mut has_missed_events = true;
         loop {
             if let Some(problem) = self.connect().await? {
                 return Ok(vec![problem]);
             }
             self.status.note_connected(&self.session.client);
-            let Err(stop) = self.follow().await;
+            let Err(stop) = self.follow(has_missed_events).await;
+            has_missed_events = !matches!(stop, Stop::Due);
             match stop {
+                Stop::Due => {}
                 Stop::Again if self.ended_plans < UNFINISHED_MAX => self.ended_plans += 1,
                 Stop::Again => {
                     let problem = "comparisons keep being interrupted".to_string();
@@ -210,7 +215,7 @@ impl Follower<'_> {
     }
 
     /// Runs one plan.
-    async fn follow(&mut self) -> Result<std::convert::Infallible, Stop> {
+    async fn follow(&mut self, has_missed_events: bool) -> Result<std::convert::Infallible, Stop> {
         let started = Instant::now();
         let reports_acls = self.session.watch(&self.settings.top).await?;
         let (reply, survey) = oneshot::channel();
@@ -228,6 +233,7 @@ impl Follower<'_> {
                 Viewer { identities: self.session.identity.proved(), ..viewer.clone() },
                 entries,
                 self.session.client.last_zxid(),
+                has_missed_events,
             ),
             requests: VecDeque::new(),
             reports_acls,
@@ -255,7 +261,7 @@ impl Follower<'_> {
                 }
                 () = sleep_until(run.rechecks.front().map(|(time, _)| *time)) => run.recheck(),
                 () = self.session.identity.outdated() => return Err(Stop::Again),
-                () = sleep_until(run.end()) => return Err(Stop::Again),
+                () = sleep_until(run.end()) => return Err(Stop::Due),
                 () = sleep_until(stalled_at) => {
                     run.busy_since = None;
                     self.status.set(&self.session.client, "the disk does not answer".to_string().into());

@@ -102,6 +102,8 @@ pub struct Plan {
     entries: BTreeMap<Arc<Path>, Planned>,
     /// The entries whose znodes are deleted, until they are examined.
     deleted: HashMap<PathBuf, Deletion>,
+    /// Whether the plan follows a start or an outage, and not just an earlier plan.
+    has_missed_events: bool,
     /// The znodes whose ACL is wanted or requested, with their `since`. A further event needs no
     /// further job, because it precedes the reply.
     wanted: HashMap<Arc<str>, Zxid>,
@@ -123,7 +125,14 @@ pub struct Plan {
 
 impl Plan {
     /// Begins the comparison with the entries of a copy. The watch must be set.
-    pub fn new(top: &str, is_root: bool, viewer: Viewer, copy: Listing, last_zxid: Zxid) -> Plan {
+    pub fn new(
+        top: &str,
+        is_root: bool,
+        viewer: Viewer,
+        copy: Listing,
+        last_zxid: Zxid,
+        has_missed_events: bool,
+    ) -> Plan {
         let (created, changed) = Default::default();
         let planned = |entry| Planned {
             entry,
@@ -139,6 +148,7 @@ impl Plan {
             viewer,
             entries: copy.into_iter().map(|(path, entry)| (path, planned(entry))).collect(),
             deleted: HashMap::new(),
+            has_missed_events,
             wanted: HashMap::new(),
             unrequested: VecDeque::new(),
             continued: VecDeque::new(),
@@ -209,9 +219,9 @@ impl Plan {
             self.schedule.links.event(&local, event.zxid, !is_write);
             if let Some(planned) = self.entries.get_mut(&*local) {
                 planned.is_unfetched |= is_write;
-                if event.event_type == EventType::NodeDeleted {
-                    let is_unfetched = planned.is_unfetched;
-                    self.deleted.insert(local, Deletion { zxid: event.zxid, is_unfetched });
+                if let (EventType::NodeDeleted, Some(zxid)) = (event.event_type, event.zxid) {
+                    self.deleted
+                        .insert(local, Deletion { zxid, is_unfetched: planned.is_unfetched });
                 }
             }
             self.examine(&event.path, since);
@@ -239,7 +249,10 @@ impl Plan {
         if self.compared_at.is_none() && !self.schedule.is_fetching(ALWAYS) {
             self.compared_at = Some(self.last_zxid);
             for (path, _) in self.entries.extract_if(.., |_, planned| planned.czxid.is_none()) {
-                let loss = Loss::Deleted(self.deleted.remove(&*path));
+                let loss = match self.deleted.remove(&*path) {
+                    None if self.has_missed_events => Loss::Missed,
+                    deletion => Loss::Deleted(deletion),
+                };
                 self.schedule.remove(path, self.last_zxid, loss);
             }
         }

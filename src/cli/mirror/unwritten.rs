@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use znodefs::Zxid;
 
-use super::entry::{Attributes, Deletion, Step};
+use super::entry::{Attributes, Deletion, Loss, Step};
 
 /// Identifies the data of a file or the text of a link.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -137,10 +137,9 @@ impl Unwritten {
         old: &Path,
         contents: Option<Fingerprint>,
     ) -> Option<&File> {
-        let zxid = deletion.zxid?;
-        let equal = self.with_contents(old, contents).filter(|new| new.czxid == zxid);
+        let equal = self.with_contents(old, contents).filter(|new| new.czxid == deletion.zxid);
         equal.or_else(|| {
-            let new = self.find(Key::Created(zxid), old)?;
+            let new = self.find(Key::Created(deletion.zxid), old)?;
             let is_written = deletion.is_unfetched || new.step.zxid > Some(new.czxid);
             (is_written || Some(new.contents) == contents).then_some(new)
         })
@@ -152,16 +151,17 @@ impl Unwritten {
         &mut self,
         old: &Arc<Path>,
         contents: Option<Fingerprint>,
-        deleted: Option<Deletion>,
+        loss: Loss,
         known: Known,
     ) -> Option<Arc<Path>> {
         let contents = known.contents.or(contents);
-        let found = match deleted {
-            Some(deletion) => self.renamed_in(deletion, old, contents),
+        let found = match loss {
+            Loss::Deleted(Some(deletion)) => self.renamed_in(deletion, old, contents),
             // Unrelated files can be equal, above all empty ones, and `rm` must not wait for them.
-            None => self
+            Loss::Missed => self
                 .with_contents(old, contents)
                 .filter(|new| name(&new.step.path) == name(old) || new.contents.length > 0),
+            Loss::Deleted(None) | Loss::Denied => None,
         };
         let candidates = [known.new_name.and_then(|new| self.files.get(&new)), found];
         let new = candidates.into_iter().flatten().find(|new| new.is_new)?.step.path.clone();

@@ -239,30 +239,39 @@ fn a_deletion_that_only_resembles_a_rename_does_not_wait_for_room() {
     assert_eq!(world.sh("cat copy/a copy/b").ok(), "a\nb\n");
 }
 
-fn removes_a_file_whose_copy_has_no_room(server: &dyn Server) {
+fn removes_files_whose_copies_have_no_room(server: &dyn Server) {
     if !Feature::Tmpfs.is_available() {
         return;
     }
     let mut world = World::of(server);
     let disk = world.use_disk(|path| SmallDisk::mount(path, 1));
-    world.write("echo secret > key");
+    world.write("mkdir v1; for f in key v1/key; do echo $f > $f; done; ln -s v1 current");
+    world.write("mkdir -p d/child; echo own > d/@data; touch flag");
     let mirror = world.mirror("");
     world.catch_up();
     disk.fill();
-    world.write("install -m 600 key key.revoked");
-    mirror.wait_for_log("copy/key.revoked': No space left on device");
-    world.write("rm key");
-    wait_until("the removal arrives", LIMIT, || !world.copy.join("key").exists());
+    // No block becomes free.
+    let files = ["key", "d/@data", "v1/key"];
+    let _open = files.map(|it| fs::File::open(world.copy.join(it)).unwrap());
+    let gone = |name: &str| wait_until(name, LIMIT, || !world.copy.join(name).exists());
+    world.write("mkdir v2; install -m 600 v1/key v2; ln -sfn v2 current; rm -r v1");
+    mirror.wait_for_log("stays for");
+    world.write("install -m 600 key key.old; install -m 600 d/@data data.old; rm flag");
+    gone("flag");
+    for (removal, file) in ["rm key", ": > d/@data", "rm current"].into_iter().zip(files) {
+        world.write(removal);
+        gone(file);
+    }
 }
 
 #[test]
 fn a_removal_does_not_wait_for_an_earlier_copy_on_znoded() {
-    removes_a_file_whose_copy_has_no_room(&Znoded::start());
+    removes_files_whose_copies_have_no_room(&Znoded::start());
 }
 
 #[test]
 fn a_removal_does_not_wait_for_an_earlier_copy_on_zookeeper() {
-    removes_a_file_whose_copy_has_no_room(&DebianZooKeeper::start());
+    removes_files_whose_copies_have_no_room(&DebianZooKeeper::start());
 }
 
 #[test]

@@ -12,7 +12,7 @@ use nix::sys::time::TimeSpec;
 use super::staging::Refused;
 use super::subtree::{Place, has_type, stat_in};
 use super::{Change, LocalCopy, advance_mtime, contents};
-use crate::cli::mirror::entry::{Action, Deletion, Loss, Step};
+use crate::cli::mirror::entry::{Action, Loss, Step};
 use crate::cli::mirror::failures::Reason;
 use crate::cli::mirror::moves::Move;
 use crate::cli::mirror::unwritten::{File, Fingerprint, Known};
@@ -46,7 +46,7 @@ impl LocalCopy {
     pub(super) fn move_or_hold(
         &mut self,
         path: &Arc<Path>,
-        deleted: Option<Deletion>,
+        loss: Loss,
         known: Known,
     ) -> Result<Option<Change>, Reason> {
         if self.unwritten.is_empty() {
@@ -82,7 +82,7 @@ impl LocalCopy {
             }
             return Ok(Some((kind, step)));
         }
-        let Some(new_name) = self.unwritten.hold(path, contents, deleted, known) else {
+        let Some(new_name) = self.unwritten.hold(path, contents, loss, known) else {
             return Ok(None);
         };
         self.moves.add(path.clone(), Move { path: path.clone(), stat });

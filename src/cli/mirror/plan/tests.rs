@@ -39,7 +39,7 @@ impl Rig {
             nodes: [("/t".into(), top)].into(),
             zxid: 1,
             has_zxids,
-            plan: Plan::new("/t", false, Viewer::default(), Vec::new(), Zxid(1)),
+            plan: Plan::new("/t", false, Viewer::default(), Vec::new(), Zxid(1), true),
             requests: VecDeque::new(),
             staged: HashMap::new(),
             copy: Files::new(),
@@ -130,7 +130,8 @@ impl Rig {
             version: None,
         };
         let copy = self.copy.iter().map(|(path, (kind, _))| (path.as_path().into(), entry(*kind)));
-        self.plan = Plan::new("/t", false, Viewer::default(), copy.collect(), Zxid(self.zxid));
+        self.plan =
+            Plan::new("/t", false, Viewer::default(), copy.collect(), Zxid(self.zxid), true);
         (self.requests, self.failures) = Default::default();
     }
 
