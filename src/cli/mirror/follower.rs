@@ -232,7 +232,6 @@ impl Follower<'_> {
                 *is_root,
                 Viewer { identities: self.session.identity.proved(), ..viewer.clone() },
                 entries,
-                self.session.client.last_zxid(),
                 has_missed_events,
             ),
             requests: VecDeque::new(),

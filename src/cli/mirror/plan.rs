@@ -117,7 +117,7 @@ pub struct Plan {
     schedule: Schedule,
     staging: Vec<Staging>,
     staged_count: u64,
-    /// The newest transaction in any reply.
+    /// The newest transaction in any reply to this plan. Events that precede the first can be of any age.
     last_zxid: Zxid,
     /// The last transaction when the comparison had read everything.
     compared_at: Option<Zxid>,
@@ -130,7 +130,6 @@ impl Plan {
         is_root: bool,
         viewer: Viewer,
         copy: Listing,
-        last_zxid: Zxid,
         has_missed_events: bool,
     ) -> Plan {
         let (created, changed) = Default::default();
@@ -157,7 +156,7 @@ impl Plan {
             schedule: Schedule::default(),
             staging: Vec::new(),
             staged_count: 0,
-            last_zxid,
+            last_zxid: Zxid::ZERO,
             compared_at: None,
         };
         plan.examine(top, ALWAYS);

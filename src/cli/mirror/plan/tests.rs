@@ -39,7 +39,7 @@ impl Rig {
             nodes: [("/t".into(), top)].into(),
             zxid: 1,
             has_zxids,
-            plan: Plan::new("/t", false, Viewer::default(), Vec::new(), Zxid(1), true),
+            plan: Plan::new("/t", false, Viewer::default(), Vec::new(), true),
             requests: VecDeque::new(),
             staged: HashMap::new(),
             copy: Files::new(),
@@ -130,8 +130,7 @@ impl Rig {
             version: None,
         };
         let copy = self.copy.iter().map(|(path, (kind, _))| (path.as_path().into(), entry(*kind)));
-        self.plan =
-            Plan::new("/t", false, Viewer::default(), copy.collect(), Zxid(self.zxid), true);
+        self.plan = Plan::new("/t", false, Viewer::default(), copy.collect(), true);
         (self.requests, self.failures) = Default::default();
     }
 
@@ -214,6 +213,22 @@ fn files_that_change_before_every_reply_hold_up_no_other() {
         rig.answer();
     }
     assert_eq!(rig.copy.len(), 4, "{:?}", rig.copy);
+}
+
+#[test]
+fn an_event_from_before_the_comparison_costs_no_file() {
+    for has_zxids in [true, false] {
+        let mut rig = Rig::new(has_zxids);
+        rig.write("/t/d", None);
+        (1..=5).for_each(|number| rig.write(&format!("/t/d/{number}"), Some("value")));
+        rig.settle();
+        rig.write("/t/d/new", Some("value"));
+        rig.reconnect();
+        rig.report(EventType::NodeCreated, "/t/d/new");
+        let steps = rig.settle();
+        assert!(steps.iter().all(|step| step.starts_with('+')), "{steps:?}");
+        assert_eq!(rig.copy, rig.expected());
+    }
 }
 
 #[test]
