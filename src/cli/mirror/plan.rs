@@ -119,6 +119,8 @@ pub struct Plan {
     staged_count: u64,
     /// The newest transaction in any reply to this plan. Events that precede the first can be of any age.
     last_zxid: Zxid,
+    /// The last transaction at the first reply.
+    began_at: Option<Zxid>,
     /// The last transaction when the comparison had read everything.
     compared_at: Option<Zxid>,
 }
@@ -157,6 +159,7 @@ impl Plan {
             staging: Vec::new(),
             staged_count: 0,
             last_zxid: Zxid::ZERO,
+            began_at: None,
             compared_at: None,
         };
         plan.examine(top, ALWAYS);
@@ -238,6 +241,7 @@ impl Plan {
     pub fn reply(&mut self, zxid: Zxid, result: Result<Response, ErrorCode>) -> Result<(), Halt> {
         let Some(mut job) = self.in_flight.pop_front() else { return Ok(()) };
         self.last_zxid = self.last_zxid.max(zxid);
+        self.began_at.get_or_insert(zxid);
         self.expected -= job.read.expected_length();
         if let Read::Acl = job.read {
             job.since = self.wanted.remove(&job.znode).unwrap_or(ALWAYS);
@@ -258,7 +262,7 @@ impl Plan {
         Ok(())
     }
 
-    fn advance(&mut self, job: Job, result: Result<Response, ErrorCode>) -> Result<(), Halt> {
+    fn advance(&mut self, mut job: Job, result: Result<Response, ErrorCode>) -> Result<(), Halt> {
         let Some(local) = self.local_path(&job.znode) else { return Ok(()) };
         let is_top = *job.znode == *self.top;
         match (&job.read, result) {
@@ -268,6 +272,10 @@ impl Plan {
             (_, Err(ErrorCode::NoAuth)) => self.remove_for(&local, Some(Loss::Denied)),
             (_, Err(code)) => return Err(Halt::Failed(code)),
             (Read::Acl, Ok(Response::Acl { acl, stat })) => {
+                // An event can reach an old znode before the comparison does.
+                if self.awaits_comparison(&local, &stat) {
+                    job.since = ALWAYS;
+                }
                 if !self.record(&job, &local, &acl, &stat, None)? {
                     self.continue_with(&job, Read::Data(Box::new((acl, stat))));
                 }
@@ -292,6 +300,12 @@ impl Plan {
             _ => return Err(Halt::Failed(ErrorCode::MarshallingError)),
         }
         Ok(())
+    }
+
+    fn awaits_comparison(&self, local: &Path, stat: &Stat) -> bool {
+        self.compared_at.is_none()
+            && Some(stat.czxid) <= self.began_at
+            && self.entries.get(local).is_none_or(|planned| planned.czxid.is_none())
     }
 
     fn examine(&mut self, znode: &str, since: Zxid) {

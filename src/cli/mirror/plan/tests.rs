@@ -291,3 +291,43 @@ fn a_link_leads_to_a_whole_release_although_old_ones_are_removed_at_once() {
         assert_eq!(rig.copy, rig.expected(), "seed {seed}");
     }
 }
+
+#[test]
+fn a_write_into_a_release_during_the_comparison_does_not_put_it_behind_its_link() {
+    let writes = ["/t/all/v2/new", "/t/all/v2/d/new", "/t/all/v2/d/f", "/t/all/new"];
+    for (znode, has_zxids) in writes.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+        for replies in 0..20 {
+            let mut rig = Rig::new(has_zxids);
+            for directory in ["/t/all", "/t/all/v2", "/t/all/v2/d"] {
+                rig.write(directory, None);
+            }
+            rig.write("/t/all/v2/d/f", Some("x"));
+            rig.write("/t/current", Some(">all/v2"));
+            rig.reconnect();
+            rig.invariant = |copy| {
+                let has = |path| copy.contains_key(Path::new(path));
+                assert!(!has("current") || has("all/v2/d/f"), "{copy:?}");
+            };
+            (0..replies).for_each(|_| _ = rig.answer());
+            rig.write(znode, Some("y"));
+            rig.settle();
+            assert_eq!(rig.copy, rig.expected());
+        }
+    }
+}
+
+#[test]
+fn a_comparison_ends_although_new_files_keep_coming() {
+    for has_zxids in [true, false] {
+        let mut rig = Rig::new(has_zxids);
+        rig.reconnect();
+        let is_compared = |number| {
+            for value in ["first", "second", "third"] {
+                rig.write(&format!("/t/{number}"), Some(value));
+                (0..2).for_each(|_| _ = rig.answer());
+            }
+            rig.plan.is_compared()
+        };
+        assert!((0..20).any(is_compared));
+    }
+}
