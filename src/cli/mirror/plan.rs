@@ -10,7 +10,7 @@ mod schedule;
 mod tests;
 
 use std::collections::hash_map::Entry as Slot;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -121,6 +121,9 @@ pub struct Plan {
     last_zxid: Zxid,
     /// The last transaction at the first reply.
     began_at: Option<Zxid>,
+    /// The old znodes that an event has reached before the comparison. Each joins the comparison only
+    /// once, so that it ends.
+    overtaken: HashSet<Arc<str>>,
     /// The last transaction when the comparison had read everything.
     compared_at: Option<Zxid>,
 }
@@ -160,6 +163,7 @@ impl Plan {
             staged_count: 0,
             last_zxid: Zxid::ZERO,
             began_at: None,
+            overtaken: HashSet::new(),
             compared_at: None,
         };
         plan.examine(top, ALWAYS);
@@ -272,8 +276,10 @@ impl Plan {
             (_, Err(ErrorCode::NoAuth)) => self.remove_for(&local, Some(Loss::Denied)),
             (_, Err(code)) => return Err(Halt::Failed(code)),
             (Read::Acl, Ok(Response::Acl { acl, stat })) => {
-                // An event can reach an old znode before the comparison does.
-                if self.awaits_comparison(&local, &stat) {
+                if job.since != ALWAYS
+                    && self.awaits_comparison(&local, &stat)
+                    && self.overtaken.insert(job.znode.clone())
+                {
                     job.since = ALWAYS;
                 }
                 if !self.record(&job, &local, &acl, &stat, None)? {
@@ -305,6 +311,7 @@ impl Plan {
     fn awaits_comparison(&self, local: &Path, stat: &Stat) -> bool {
         self.compared_at.is_none()
             && Some(stat.czxid) <= self.began_at
+            && local.parent().is_some_and(|parent| self.directory(parent).is_some())
             && self.entries.get(local).is_none_or(|planned| planned.czxid.is_none())
     }
 

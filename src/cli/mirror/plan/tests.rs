@@ -103,7 +103,10 @@ impl Rig {
                 _ => Response::Names(children.map(|it| path::name(it).into()).collect()),
             }
         });
-        self.plan.reply(Zxid(self.zxid), response.ok_or(ErrorCode::NoNode)).unwrap();
+        let is_denied = path::name(&znode) == "unreadable" && op_code != znodefs::OpCode::GetAcl;
+        let result =
+            if is_denied { Err(ErrorCode::NoAuth) } else { response.ok_or(ErrorCode::NoNode) };
+        self.plan.reply(Zxid(self.zxid), result).unwrap();
         for Staging { number, attributes, data } in self.plan.take_staging() {
             self.staged.insert(number, (attributes.kind, data));
         }
@@ -330,4 +333,20 @@ fn a_comparison_ends_although_new_files_keep_coming() {
         };
         assert!((0..20).any(is_compared));
     }
+}
+
+#[test]
+fn a_comparison_ends_although_unreadable_directories_are_busy() {
+    let mut rig = Rig::new(true);
+    for name in 0..10 {
+        rig.write(&format!("/t/{name}"), None);
+        rig.write(&format!("/t/{name}/unreadable"), Some("x"));
+    }
+    rig.reconnect();
+    let is_compared = |number| {
+        rig.write(&format!("/t/{}/unreadable/{number}", number % 10), Some("x"));
+        (0..2).for_each(|_| _ = rig.answer());
+        rig.plan.is_compared()
+    };
+    assert!((0..500).any(is_compared));
 }
