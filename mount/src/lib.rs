@@ -2,7 +2,7 @@
 //!
 //! Start with [`serve()`], which connects a session ([`Service`]) with a mountpoint.
 //! `ARCHITECTURE.md` shows the layers of the modules, whose imports run one way, and
-//! `docs/mount.md` the effect of each system call. Only tests need the module `harness`.
+//! `docs/semantics.md` the effect of each system call. Only tests need the module `harness`.
 //! This crate is internal: the supported API is `znodefs-client`.
 
 // `println!` and `eprintln!` panic when the output cannot be written: see `znodefs::program`.

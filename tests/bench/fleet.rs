@@ -1,5 +1,5 @@
 //! What a fleet of mounts costs the servers and each other: `scripts/bench fleet`. Prints the tables
-//! of `docs/fleets.md`.
+//! of `docs/performance.md`.
 
 #![allow(clippy::disallowed_methods, reason = "measures real time")]
 

@@ -220,6 +220,21 @@ fn the_guide_lists_all_of_its_pages_and_links_only_to_them() {
     assert_none("the guide is complete as a book", findings);
 }
 
+#[test]
+fn redirects_of_the_book_lead_from_former_addresses_to_existing_ones() {
+    let exists = |address: &str| {
+        let (page, anchor) = address.split_once('#').unwrap_or((address, ""));
+        let page = Path::new("docs").join(page.trim_start_matches('/')).with_extension("md");
+        let has_anchor = || anchors(&read(&page)).iter().any(|heading| heading == anchor);
+        source_directory().join(&page).exists() && (anchor.is_empty() || has_anchor())
+    };
+    let book = read("docs/book.toml");
+    let redirects = book.lines().filter_map(|line| line.trim_matches('"').split_once("\" = \""));
+    let wrong = redirects.filter(|(from, to)| exists(from) || !exists(to));
+    let findings = wrong.map(|(from, to)| format!("{from} to {to}")).collect();
+    assert_none("old links to the guide keep working", findings);
+}
+
 /// The length of the list.
 const KNOWN_FAILURES: usize = 92;
 

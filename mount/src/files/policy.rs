@@ -1,5 +1,5 @@
 //! The commit policy: which open files a system call commits, and who gets the error. No I/O. The
-//! table in `docs/writing.md` is tested against it.
+//! table in `docs/semantics.md` is tested against it.
 
 use super::closes::Usage;
 use super::open_file::OpenFile;
@@ -140,8 +140,8 @@ mod tests {
     use super::*;
     use crate::files::open_file::OpenMode;
 
-    /// The rows of the table in `docs/writing.md`, with whether the request has a file handle and a
-    /// PID.
+    /// The rows of the table in `docs/semantics.md`, with whether the request has a file handle and
+    /// a PID.
     const ROWS: [(&str, Trigger, bool, bool); 14] = [
         ("after `write`", Trigger::Change, true, true),
         ("`close` by the", Trigger::Close { is_last: false }, true, true),
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn the_documented_table_is_the_policy() {
-        let page = include_str!("../../../docs/writing.md");
+        let page = include_str!("../../../docs/semantics.md");
         let table = page.lines().skip_while(|line| !line.starts_with("| occasion |")).skip(2);
         let rows: Vec<_> = table.take_while(|line| line.starts_with('|')).collect();
         assert_eq!(rows.len(), ROWS.len());

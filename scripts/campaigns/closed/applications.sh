@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154,SC2317 # scripts/campaigns/applications sets the variables, and its `check` calls the functions
-# Sourced by scripts/campaigns/applications. Follows docs/applications.md, docs/migration.md and docs/clients.md on a closed ensemble.
+# Sourced by scripts/campaigns/applications. Follows docs/migration.md and docs/clients.md on a closed ensemble.
 
 replicas=(127.0.0.11 127.0.0.12 127.0.0.13)
 closed=$directory/closed

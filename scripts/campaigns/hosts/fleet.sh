@@ -214,7 +214,7 @@ start_prometheus() {
     cp docs/prometheus/alerts.yml "$machines"
     {
         echo 'global: { scrape_interval: 3s, evaluation_interval: 3s }'
-        sed -n '/^```yaml/,/^```/{/^```/!p}' docs/administration.md
+        sed -n '/^```yaml/,/^```/{/^```/!p}' docs/monitoring.md
     } >"$machines/prometheus.yml"
     env --chdir "$machines" prometheus --config.file prometheus.yml --storage.tsdb.path data \
         --web.listen-address 127.0.0.1:9090 &>"$machines/prometheus.log" &
@@ -226,7 +226,7 @@ monitoring() {
     # A worker that an outage has ended may have lost its last write, which its mount reports as a problem.
     for host in "${webs[@]}"; do on "$host" "systemctl stop worker; systemctl restart $unit"; done
     for host in "${replicas[@]}"; do
-        grep ^metricsProvider docs/administration.md | on "$host" 'cat >>/etc/znodefs/zoo.cfg; systemctl restart znoded'
+        grep ^metricsProvider docs/monitoring.md | on "$host" 'cat >>/etc/znodefs/zoo.cfg; systemctl restart znoded'
         within 60 admin ensemble status --all
     done
     within 60 admin ensemble mounts "$prod"

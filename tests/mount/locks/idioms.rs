@@ -1,5 +1,5 @@
 //! Lock scripts that were written for a local disk run unchanged in a lock area, on hosts with PID
-//! namespaces of their own. `docs/locks.md` shows this [`table`] to users. Each also runs in an ordinary
+//! namespaces of their own. `docs/semantics.md` shows this [`table`] to users. Each also runs in an ordinary
 //! directory, where it must be no better.
 
 mod table;

@@ -47,6 +47,12 @@ pub fn examples(page: &str) -> Vec<Example> {
         .collect()
 }
 
+/// Returns the `sh` blocks of a page in order.
+fn shell_scripts(page: &str) -> Vec<String> {
+    let text = std::fs::read_to_string(source_directory().join(page)).unwrap();
+    text.split("```").filter_map(|block| block.strip_prefix("sh\n")).map(String::from).collect()
+}
+
 /// Runs an example, and describes how its output differs from the page.
 #[must_use]
 fn difference(shell: &Shell, Example { script, printed }: &Example) -> Option<String> {

@@ -1,7 +1,7 @@
 //! Closes a running ensemble as `docs/tls.md` prints it, and operates it after each step. Also
 //! moves the data of a single replica as `docs/ensemble.md` does.
 
-use super::guide::{follow, read};
+use super::guide::{FROM_ONE_REPLICA, follow, read};
 use super::machines::Machines;
 use crate::members::ids;
 
@@ -12,7 +12,7 @@ fn block<'a>(page: &'a str, language: &str) -> &'a str {
     page.split_once(&format!("```{language}\n")).unwrap().1.split_once("```").unwrap().0
 }
 
-/// Starts the ensemble of `docs/ensemble.md`, with members that can be changed.
+/// Starts the ensemble of `docs/configuration.md`, with members that can be changed.
 fn open_ensemble() -> Option<Machines> {
     let machines = Machines::boot(&["zk1", "zk2", "zk3", "alice", "bob"])?;
     let more = "reconfigEnabled=true\nquorumListenOnAllIPs=true\nsyncLimit=5";
@@ -20,7 +20,7 @@ fn open_ensemble() -> Option<Machines> {
         let script = format!(
             "echo '{}{more}' > /etc/znodefs/zoo.cfg; echo {id} > /var/lib/znodefs/myid
             chown znodefs /var/lib/znodefs; systemctl start znoded",
-            block(&read("docs/ensemble.md"), "")
+            block(&read("docs/configuration.md"), "")
         );
         machines.sh(&format!("zk{id}"), &script).ok();
     }
@@ -109,7 +109,7 @@ fn embedded_data_moves_into_a_closed_ensemble() {
         for h in zk1 zk2 zk3 web2; do ssh $h znode ensemble join - < prod/$h.bundle; done
         ssh web1 znode ensemble join --mount /mnt/zk - < prod/web1.bundle";
     machines.sh("admin", set_up).ok();
-    follow(&machines, &read("docs/ensemble.md"));
+    follow(&machines, read("docs/ensemble.md").split_once(FROM_ONE_REPLICA).unwrap().1);
     let script = "sync -d /mnt/zk; cd /mnt/zk/app; echo two >> link; cat f; stat -c %a f";
     assert_eq!(machines.sh("web1", script).ok(), "one\ntwo\n755\n");
     machines.sh("web2", "znode set /app/f x").fails("not permitted");

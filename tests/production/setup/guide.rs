@@ -1,4 +1,4 @@
-//! Runs `docs/production.md` and `docs/administration.md` as they are printed.
+//! Runs the guide's pages on a closed ensemble as they are printed.
 //!
 //! `HOST$ ` precedes a command, and `…` stands for the rest of its output. A command that ends with
 //! `# waits` runs until the next one, below which the rest of its output stands. One that
@@ -11,25 +11,15 @@ use znodefs_tests::binaries::source_directory;
 
 use super::machines::Machines;
 
-const HOSTS: [&str; 12] =
-    ["zk1", "zk2", "zk3", "zk4", "zk5", "zk6", "zk7", "web1", "web2", "db1", "vm1", "vm2"];
+const HOSTS: [&str; 13] =
+    ["zk1", "zk2", "zk3", "zk4", "zk5", "zk6", "zk7", "web1", "web2", "db1", "vm1", "vm2", "spare"];
 
-/// The steps of `docs/undo.md` with the identity of a replica, which the page only mentions.
-const UNDO: &str = "```console
-web1$ rm -rf /mnt/zk/secrets
-zk1$ znoded history /etc/znodefs/zoo.cfg /secrets | cut -d ' ' -f 3-6
-0xd251e0a00000015  delete /secrets
-0xd251e0a00000014  delete /secrets/token
-0xd251e0900000012  create /secrets/token
-0xd251e0900000010  create /secrets
-zk1$ znoded backup /etc/znodefs/zoo.cfg before.znodefs --to 0xd251e0900000012
-…
-zk1$ znoded restore before.znodefs --path /secrets
-/secrets: restored as of transaction 0xd251e0900000012: 2 created, 0 reset, 0 deleted
-web1$ znode get /secrets/token
-s3cret
-```
-";
+/// Each page continues with the ensemble that the one before has left.
+const PAGES: [&str; 6] =
+    ["production", "access", "monitoring", "administration", "ensemble", "backup"];
+
+/// The last section of `docs/ensemble.md`, which needs an ensemble of its own.
+pub const FROM_ONE_REPLICA: &str = "## From one replica to three";
 
 struct Step<'a> {
     host: &'a str,
@@ -117,20 +107,24 @@ pub fn follow(machines: &Machines, page: &str) {
     }
 }
 
+/// Joins the pages, and inserts the further steps of `transcripts.md`.
+fn pages_with_transcripts() -> String {
+    let pages = PAGES.map(|name| read(&format!("docs/{name}.md")));
+    let mut text: String =
+        pages.iter().filter_map(|page| page.split(FROM_ONE_REPLICA).next()).collect();
+    for section in read("tests/production/setup/transcripts.md").split("\n## Before: ").skip(1) {
+        let (place, steps) = section.split_once('\n').expect("steps below the heading");
+        assert_eq!(text.matches(place).count(), 1, "the guide must have {place:?} once");
+        text = text.replace(place, steps);
+    }
+    text
+}
+
 #[test]
 fn the_page_on_production_works_as_printed() {
-    // Each host keeps a copy from its first `join` on.
-    // A report would widen the printed list of mounts.
-    let mirror = "setsid -f znode mirror --no-report --timeout 2s / /run/copy &>/run/copy.log";
-    let start = |host| format!("```console\n{host}$ {mirror}\n```\n");
-    let heading = "## Who may do what";
-    let (administration, undo) = (read("docs/administration.md"), "## Undo a mistake");
-    assert!(administration.contains(undo));
-    let page = read("docs/production.md").replace(heading, &(start("web1") + &start("web2")))
-        + &start("db1")
-        + &administration.replace(undo, UNDO);
+    let pages = pages_with_transcripts();
     let Some(machines) = Machines::boot(&HOSTS) else { return };
-    follow(&machines, &page);
+    follow(&machines, &pages);
     machines.sh("web2", "znode get /secrets/token").fails("not permitted");
     for replica in ["zk3", "zk4"] {
         let list = "ZNODE_CONFIG=/etc/znodefs/client.conf znode -s zk5:2281 ls /";

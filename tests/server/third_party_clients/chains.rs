@@ -1,5 +1,5 @@
 //! Chains of certificates get the verdicts of Java's trust manager, which ZooKeeper uses, except for
-//! the differences that `docs/tls.md` lists.
+//! the differences that `docs/tls.md` summarizes.
 
 use std::path::Path;
 use std::process::Command;

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use znodefs_tests::binaries::source_directory;
 use znodefs_tests::{Background, Directory, Mount, Proxy, Server, World, Znoded, on_znoded};
 
-use super::other_shell;
+use super::{other_shell, shell_scripts};
 
 /// Returns the shells that run the scripts.
 fn shells() -> Vec<String> {
@@ -20,13 +19,17 @@ fn with_command(script: &str, command: &str) -> String {
     format!("{take}\n{command}\n}} 9>{release}")
 }
 
-/// Returns the shell scripts of a page that take a lock.
+/// Returns the shell scripts of a page that run a block under a lock.
 fn scripts(page: &str) -> Vec<String> {
-    let text = std::fs::read_to_string(source_directory().join(page)).unwrap();
-    let blocks = text.split("```sh\n").filter_map(|block| block.split("```").next());
-    let found: Vec<_> = blocks.filter(|block| block.starts_with("L=")).map(String::from).collect();
+    let mut found = shell_scripts(page);
+    found.retain(|script| script.contains("\n} 9>"));
     assert!(!found.is_empty(), "{page} has lost its locks");
     found
+}
+
+/// Returns the first shell script of a page that begins with this text.
+fn script_starting(page: &str, start: &str) -> String {
+    shell_scripts(page).into_iter().find(|script| script.starts_with(start)).expect(start)
 }
 
 fn the_guides_lock_keeps_a_counter_exact(server: &mut dyn Server) {
@@ -92,9 +95,7 @@ fn the_command_of_a_killed_script_overwrites_no_later_value(server: &mut dyn Ser
 
 #[test]
 fn the_first_lock_of_the_readme_excludes_another_host() {
-    let page = std::fs::read_to_string(source_directory().join("README.md")).unwrap();
-    let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("sh\n"));
-    let script = blocks.find(|block| block.starts_with("mkdir ")).expect("a lock");
+    let script = &script_starting("README.md", "mkdir ");
     let server = Znoded::start();
     let holder = server.mount(&[]);
     holder.sh("mkdir -p mnt/app mnt/run && setfattr -n user.znode.locks -v 1 mnt/run").ok();
@@ -103,6 +104,24 @@ fn the_first_lock_of_the_readme_excludes_another_host() {
     let other = server.mount(&[]);
     other.sh(script).fails(" exists");
     assert_eq!(other.sh("cat mnt/app/journal").ok().lines().count(), 1);
+}
+
+#[test]
+fn the_guides_lock_in_an_area_excludes_another_host_and_ends_with_its_script() {
+    let script = script_starting("docs/locks.md", "L=/mnt/zk/run").replace("/mnt/zk", ".");
+    let running = |job| script.replace("run-backup", job);
+    let server = Znoded::start();
+    let here = server.mount(&[]);
+    here.sh("mkdir run && setfattr -n user.znode.locks -v 1 run").ok();
+    let there = server.mount(&[]);
+
+    let mut holder = Background::start(&here, &running("echo in; exec sleep 1000"));
+    holder.wait_for("in");
+    there.sh(&running("true")).fails(" exists");
+
+    holder.process().signal(Signal::SIGKILL);
+    there.sh("sync -d .; while [ -e run/backup ]; do sleep 0.05; done").ok();
+    assert_eq!(there.sh(&(running("echo next") + "ls run")).ok(), "next\n");
 }
 
 /// Subshells share `$$`, and the script outlives them.
@@ -128,9 +147,8 @@ fn the_cron_recipe_runs_once_in_each_period() {
     let server = Znoded::configured("extendedTypesEnabled=true\n", "");
     let hosts = [server.mount(&[]), server.mount(&[])];
     hosts[0].sh("mkdir cron").ok();
-    let page = std::fs::read_to_string(source_directory().join("docs/production.md")).unwrap();
-    let line = page.lines().find(|line| line.contains("/cron/report")).expect("the recipe");
-    let (_, line) = line.split_once("$ ").expect("a prompt");
+    let script = script_starting("docs/locks.md", "mkdir /mnt/zk/cron");
+    let line = script.trim_end();
     let [one, other] = hosts.each_ref().map(|it| line.replace("/mnt/zk", &it.to_string_lossy()));
     for day in 1..=8 {
         let clock = format!("date() {{ command date -d 2030-01-0{day} \"$@\"; }}");

@@ -7,6 +7,8 @@ use crate::documented::{Example, difference, examples};
 
 const PAGES: [&str; 3] = ["README.md", "docs/recipes.md", "docs/subtrees.md"];
 
+const ALL_RECIPES: &str = "tests/mount/system_calls/documented/recipes.md";
+
 #[test]
 fn examples_in_the_documentation_print_the_documented_output() {
     assert_pages_print_their_output(&PAGES);
@@ -17,6 +19,11 @@ fn no_page_needs_the_examples_of_another() {
     for page in PAGES {
         assert_pages_print_their_output(&[page]);
     }
+}
+
+#[test]
+fn each_recipe_prints_its_transcript() {
+    assert_pages_print_their_output(&[ALL_RECIPES]);
 }
 
 #[test]
@@ -31,7 +38,7 @@ fn the_recipes_print_the_same_for_a_service_user_in_production() {
         recipes.display()
     );
     host.shell().user(0).sh(&install).ok();
-    assert_shell_prints(&host.shell(), &["docs/recipes.md"]);
+    assert_shell_prints(&host.shell(), &[ALL_RECIPES]);
 }
 
 /// Runs the examples of these pages in order on one new tree.

@@ -1,21 +1,18 @@
 //! Runs each example on the pages about the mount and its system calls on an empty tree.
 
-use znodefs_tests::{Backend, World, binary};
+use znodefs_tests::{Backend, Background, World, binary};
 
-use crate::documented::{Example, difference, examples};
+use crate::documented::{Example, difference, examples, shell_scripts};
 
-const PAGES: [&str; 8] = [
-    "docs/access.md",
-    "docs/creating.md",
-    "docs/files.md",
-    "docs/lagging.md",
+const PAGES: [&str; 4] = [
     "docs/locks.md",
-    "docs/metadata.md",
-    "docs/mount.md",
-    "docs/writing.md",
+    "docs/security.md",
+    "docs/semantics.md",
+    "tests/mount/system_calls/documented/system_calls.md",
 ];
 
-const OVERVIEWS: [&str; 2] = ["docs/guarantees.md", "docs/how-to.md"];
+const OVERVIEWS: [&str; 3] =
+    ["docs/events.md", "docs/mount.md", "tests/mount/system_calls/documented/guarantees.md"];
 
 fn every_example_prints_the_documented_output(backend: Backend, pages: &[&str]) {
     for page in pages {
@@ -44,4 +41,19 @@ fn the_documented_semantics_are_correct_on_zookeeper() {
 #[test]
 fn the_guarantees_and_common_tasks_are_correct_on_zookeeper() {
     every_example_prints_the_documented_output(Backend::ZooKeeper, &OVERVIEWS);
+}
+
+#[test]
+fn the_reload_loop_reads_at_its_start_and_after_each_change() {
+    let world = World::new(Backend::Znoded);
+    world.sh("mkdir app; echo first > app/config").ok();
+    let there = world.mount_again(&[]);
+    let script = shell_scripts("docs/events.md").remove(0).replace("/mnt/zk", ".");
+    let watcher = Background::start(&there, &script);
+    watcher.wait_for("first");
+
+    world.sh("echo second > app/config").ok();
+    watcher.wait_for("second");
+    world.sh("echo third > next && mv next app/config").ok();
+    watcher.wait_for("third");
 }
