@@ -1,6 +1,9 @@
 //! Recognizes renames among remote changes. A rename is one transaction that creates or sets its
 //! target, creates what is below it, and deletes the same names at and below the source. Servers that
 //! send no zxid with their events have no recognizable renames. A state machine without I/O.
+//!
+//! Only `znoded` compares the values, so on Apache ZooKeeper only the transactions of mounts count.
+//! With a chroot there, the sender is unknown, and matching names decide.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

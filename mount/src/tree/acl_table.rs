@@ -3,6 +3,9 @@
 //! ZooKeeper numbers the ACLs in use, and a snapshot has that table before the znodes. So it lacks
 //! an ACL that comes into use while it is written, and the server may fail to load it
 //! (ZOOKEEPER-4689 and 4846). An empty znode, a *pin*, keeps each recurring ACL in use.
+//!
+//! A pin that anyone may read is persistent. Any other ends with its session, since it stops the
+//! recursive listings of other clients. Times and extended attributes do not recur, and get no pin.
 
 pub(crate) mod holder_names;
 

@@ -4,6 +4,10 @@
 //!
 //! Other clients can delete a marker, and those with the mount's permissions can set it. So only
 //! the marker's own znode, with the data that the change has set, proves that the change was made.
+//!
+//! If the servers forbid markers, callers judge by the tree. An append then counts as made if its
+//! bytes are at the expected offset, and a whole value is written again. A creation that cannot
+//! tell whose znode it finds fails with ETIMEDOUT.
 
 use std::sync::LazyLock;
 use std::time::Duration;

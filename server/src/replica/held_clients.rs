@@ -6,6 +6,14 @@
 //! forwarded write that will ever commit. It has also applied every [move](super::sessions::moves)
 //! or end of these sessions, which closes their connections. The writes that are still pending were
 //! lost with the old leader, and are retried.
+//!
+//! A held client is disconnected instead:
+//!
+//! - after `quorum.holdClients`, or a third of its session timeout, so that it can try another
+//!   member;
+//! - if the replica needs a snapshot or has missed an epoch, and so cannot derive the events;
+//! - if its session may have moved unnoticed, as under a leader that does not log moves;
+//! - if a full or slow disk keeps the replica from serving soon.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,6 +3,9 @@
 //! `sed -i.bak f` and `mv d d.old; mkdir d` rename files only to write their names again. Readers
 //! need those names more than the backups. So for a moment, the room of a renamed file still belongs
 //! to its old name.
+//!
+//! Backups give way oldest first. The mirror cannot tell one from a published file: after `mv t f`,
+//! a new `t` within that moment can take the room of `f`.
 
 use std::collections::{HashMap, VecDeque};
 use std::path::Path;

@@ -3,6 +3,14 @@
 //! `mv a b` arrives as a new file and a removal. If only the removal worked, neither name would be
 //! left. So the copy renames `a` if it is exactly what `b` needs, which takes no room. Otherwise `a`
 //! stays until `b` is written.
+//!
+//! A rename is one transaction that deletes a file and creates an equal one. In doubt the old name
+//! goes, since it may be a withdrawn key. So a full disk can lack both names:
+//!
+//! - if `mv` had to copy, a file was renamed twice, or the rename coincided with a retry;
+//! - for the links and the `@data` of a renamed directory, and for its files once the link that led
+//!   to them is removed;
+//! - for a file that was also changed, if the mirror has missed the events or they have no zxid.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsString;

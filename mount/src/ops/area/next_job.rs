@@ -5,6 +5,10 @@
 //!
 //! A mere look at the next holder's lock never counts: after `[ -d L ] || exit`, the old holder
 //! believes that it still has `L`. A cleanup goes on to a removal then, which ends the fence.
+//!
+//! The guess is wrong for a holder that finds its lock gone and carries on: an inner lock, or the
+//! temporary file of `sed -i` after a lost lock file, looks like its next job. A look into the
+//! missing lock, as by `[ -e L/stop ]`, counts as finding it gone.
 
 use std::ffi::OsStr;
 use std::time::Duration;
