@@ -1,5 +1,5 @@
 //! What a holder does beside its work: lookups, listings, temporary files and inner locks. None of
-//! it may end a fence, but for the one exception in the guide's Guarantees.
+//! it may end a fence, but for the one exception in the guide's "What is not protected".
 
 use fuser::Errno;
 use znodefs_mount::harness::Caller;
