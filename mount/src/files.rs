@@ -45,8 +45,6 @@ pub struct FileHandle {
     /// handles share one counter, which orders their commits.
     changed: AtomicU64,
     emptied: AtomicU64,
-    /// Whether this handle has truncated the file to zero, and has committed nothing since.
-    is_replacing: AtomicBool,
     /// The session that owned the znode when it was opened, if it was ephemeral.
     owner: Option<SessionId>,
     lock: Mutex<Option<LockMark>>,
@@ -69,7 +67,6 @@ impl FileHandle {
             committing: tokio::sync::Mutex::default(),
             changed: AtomicU64::new(0),
             emptied: AtomicU64::new(0),
-            is_replacing: AtomicBool::new(false),
             owner,
             lock: Mutex::default(),
             fences: Mutex::default(),

@@ -144,7 +144,6 @@ impl Committer {
         self.note_written(file, empties);
         if empties {
             file.emptied.store(number, Ordering::Relaxed);
-            file.is_replacing.store(true, Ordering::Relaxed);
         }
     }
 
@@ -439,9 +438,9 @@ impl Committer {
         let value =
             Value { data: content.data.clone().unwrap_or_default(), version: content.stat.version };
         self.cache.lock().record(Outcome::Committed(asked, inode, content.clone()));
-        file.is_replacing.store(false, Ordering::Relaxed);
-        let (before, zxid) = (&inode.znode.stat, content.stat.mzxid);
-        self.incomplete.lock().committed(&inode.path, file.opening, before, zxid);
+        if self.incomplete.lock().is_writer(&inode.path, file.opening) {
+            self.incomplete.lock().kept(&inode.path, &inode.znode.stat, content.stat.mzxid);
+        }
         for other in self.files.of(file.inode) {
             // Update the inode's other handles, except those that have truncated it after this
             // change.

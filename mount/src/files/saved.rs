@@ -10,7 +10,6 @@ use znodefs::Zxid;
 use super::FileHandle;
 use super::closes::Usage;
 use super::commit::Committer;
-use super::open_file::OpenFile;
 use crate::formats::Convert;
 use crate::formats::v1::{self, SavedFile, SavedHandles};
 use crate::formats::v2::FileAdditions;
@@ -33,12 +32,10 @@ impl FileHandle {
     }
 
     fn load(inode: u64, saved: SavedFile) -> FileHandle {
-        let state = OpenFile::from_saved(saved.state);
         FileHandle {
             inode,
             opening: Convert::from_saved(saved.opening),
-            is_replacing: state.is_truncating().into(),
-            state: Mutex::new(state),
+            state: Mutex::new(Convert::from_saved(saved.state)),
             committing: Default::default(),
             changed: saved.changed.into(),
             emptied: saved.emptied.into(),

@@ -82,9 +82,8 @@ impl Filesystem {
             unfenced: self.files.save(|file| file.fences().unfenced.to_saved()),
         };
         let ephemerals = self.locks.ephemerals().to_saved();
-        let open = self.files.all().iter().map(|file| file.opening).collect();
         let v6 = v6::Format6 {
-            incomplete: self.committer.incomplete.lock().save(&open),
+            incomplete: self.committer.incomplete.lock().save(),
             looked_up: self.locks.registry().looked_up.to_saved(),
             ephemerals,
             file_times: self.cache.file_times.lock().save(),

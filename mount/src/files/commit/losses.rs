@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use znodefs::escape;
@@ -16,6 +15,8 @@ use crate::files::FileHandle;
 const LISTED_FOR: Duration = Duration::from_secs(60 * 60);
 const LISTED_MAX: usize = 16;
 
+const REFUSAL: &str = "; its rename was refused (write it again, or remove it)";
+
 /// The buffered data that this mount has had to drop. No I/O; time is an input.
 #[derive(Default)]
 pub(super) struct Losses {
@@ -26,13 +27,24 @@ pub(super) struct Losses {
 
 struct Loss {
     path: Arc<str>,
-    reason: String,
+    /// `None` after a take-over, a rename or many newer losses.
+    reason: Option<String>,
+    was_rename_refused: bool,
     time: Duration,
 }
 
 impl Losses {
-    fn record(&mut self, loss: Loss) {
+    fn record(&mut self, path: Arc<str>, reason: String, time: Duration) {
         self.count += 1;
+        self.list(Loss { path, reason: Some(reason), was_rename_refused: false, time });
+    }
+
+    fn record_refusal(&mut self, path: Arc<str>, time: Duration) {
+        let reason = self.latest.iter().find(|it| it.path == path).and_then(|it| it.reason.clone());
+        self.list(Loss { path, reason, was_rename_refused: true, time });
+    }
+
+    fn list(&mut self, loss: Loss) {
         self.latest.retain(|earlier| earlier.path != loss.path);
         if self.latest.len() == LISTED_MAX {
             self.latest.pop_front();
@@ -42,8 +54,10 @@ impl Losses {
 
     pub(super) fn problems(&self, now: Duration) -> impl Iterator<Item = String> {
         let recent = self.latest.iter().filter(move |loss| now < loss.time + LISTED_FOR);
-        recent.map(|Loss { path, reason, .. }| {
-            format!("data written to {} was lost: {}", escape::whole(path), escape::whole(reason))
+        recent.map(|loss| {
+            let reason = escape::whole(loss.reason.as_deref().unwrap_or("see the log"));
+            let remedy = if loss.was_rename_refused { REFUSAL } else { "" };
+            format!("data written to {} was lost: {reason}{remedy}", escape::whole(&loss.path))
         })
     }
 }
@@ -57,17 +71,20 @@ impl Committer {
         if std::mem::replace(&mut *file.logged_loss.lock(), reason.clone()) != reason {
             tracing::error!(%path, "written data lost: {reason}");
         }
-        self.losses.lock().record(Loss { path, reason, time: self.tree.now() });
+        self.losses.lock().record(path, reason, self.tree.now());
         self.mark_incomplete(file);
+    }
+
+    /// Lists an incomplete file again, since its rename may be refused long after the loss.
+    pub(crate) fn report_refused_rename(&self, path: Arc<str>) {
+        self.losses.lock().record_refusal(path, self.tree.now());
     }
 
     /// Keeps a file from replacing another, since it lacks changes that its writer has made.
     pub(crate) fn mark_incomplete(&self, file: &FileHandle) {
         if let Ok(inode) = self.cache.live_inode(file.inode) {
-            let (znode, seen) =
-                ((&*inode.path, &inode.znode.stat), self.tree.service().last_zxid());
-            let replaces = file.is_replacing.load(Ordering::Relaxed);
-            self.incomplete.lock().dropped(znode, file.opening, replaces, seen);
+            let as_of = self.tree.service().last_zxid().max(inode.znode.stat.mzxid);
+            self.incomplete.lock().dropped(&inode.path, file.opening, as_of);
         }
     }
 
@@ -95,11 +112,15 @@ mod tests {
         let mut losses = Losses::default();
         for number in (0..100).chain([99]) {
             let (path, time) = (format!("/{number}").into(), Duration::from_secs(number));
-            losses.record(Loss { path, reason: "quota exceeded".into(), time });
+            losses.record(path, "quota exceeded".into(), time);
         }
         assert_eq!(losses.count, 101);
         assert_eq!(losses.problems(Duration::from_secs(100)).count(), LISTED_MAX);
         let last: Vec<_> = losses.problems(LISTED_FOR + Duration::from_secs(98)).collect();
         assert_eq!(last, ["data written to /99 was lost: quota exceeded"]);
+
+        losses.record_refusal("/99".into(), 24 * LISTED_FOR);
+        let again: Vec<_> = losses.problems(24 * LISTED_FOR).collect();
+        assert_eq!((again, losses.count), (vec![format!("{}{REFUSAL}", last[0])], 101));
     }
 }

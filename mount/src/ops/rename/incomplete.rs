@@ -26,12 +26,9 @@ pub(super) async fn guard<F: Future<Output = Result<()>>>(
     }
     let Some(file) = found else { return rename(kind).await };
     let refusal = || {
-        let remedy = match fs.committer.incomplete.lock().refused(&file.path, &file.znode.stat) {
-            true => "write it again, or repeat the rename to move its old value",
-            false => "write it again",
-        };
-        let reason =
-            format!("data written to this file was lost, so it may not replace another ({remedy})");
+        fs.committer.report_refused_rename(file.path.clone());
+        let reason = "data written to this file was lost, so it may not replace another (write it \
+                      again, or remove it)";
         Failure::explained(Errno::EIO, &file.path, reason)
     };
     if kind == RenameKind::Exchange || to.1.to_str().is_some_and(naming::has_suffix) {

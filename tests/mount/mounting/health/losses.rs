@@ -1,6 +1,8 @@
 //! Dropped data leaves a trace on its host, whether or not a program checks its close.
 
-use znodefs_tests::{Background, Mount, Proxy, Server, Znoded, binary, free_port, wait_until};
+use znodefs_tests::{
+    Background, LastRelease, Mount, Proxy, Server, Znoded, binary, free_port, wait_until,
+};
 
 use crate::LIMIT;
 use crate::health::metric;
@@ -59,8 +61,8 @@ fn a_write_that_is_closed_in_an_outage_is_reported() {
     expect_trace(&mut mount, "cut", "");
     link.mend();
     wait_until("the outage ends", LIMIT, || mount.sh("sync -d .").code == 0);
-    mount.sh("mv cut cut.1").fails("Input/output error");
-    assert_eq!(mount.sh("mv cut cut.1 && cat cut.1").ok(), "old\n");
+    mount.sh("mv cut cut.1 || mv cut cut.1").fails("Input/output error");
+    assert_eq!(mount.sh("echo new > cut && mv cut cut.1 && cat cut.1").ok(), "new\n");
 }
 
 #[test]
@@ -71,6 +73,7 @@ fn a_file_that_has_lost_data_replaces_nothing_until_it_is_written_again() {
     mount.sh("mkdir q d; $Z quota set /q --hard-bytes 8; echo old | tee f d/@data").ok();
     let losses = [
         "echo much too long > q/t",
+        "echo one > q/t; echo much too long > q/t",
         "echo one > q/t; echo much too long >> q/t",
         "echo one > q/t; echo much too long >> q/t; echo much too long > q/t",
         "echo one > q/t; { echo a | dd conv=fsync; echo much too long; } > q/t",
@@ -90,7 +93,8 @@ fn a_file_that_has_lost_data_replaces_nothing_until_it_is_written_again() {
         }
         assert_eq!(mount.sh("cat f d/@data; echo [gi]*").ok(), "old\nold\n[gi]*\n", "{loss}");
     }
-    let repairs = ["echo new > q/t", "echo new >> q/t", ": > q/t", "$Z set /q/t new"];
+    let repairs =
+        ["echo new > q/t", "echo new >> q/t", ": > q/t", "$Z set /q/t new", "rm q/t; touch q/t"];
     for repair in repairs {
         mount.sh("rm -f q/t; echo much too long > q/t; exit $?");
         mount.sh(&format!("{repair}; mv q/t f")).ok();
@@ -98,7 +102,7 @@ fn a_file_that_has_lost_data_replaces_nothing_until_it_is_written_again() {
 }
 
 #[test]
-fn a_file_that_has_kept_its_old_value_is_refused_once() {
+fn a_retry_of_only_the_rename_publishes_no_old_value_and_lists_the_remedy() {
     let server = Znoded::configured("enforceQuota=true\n", "");
     let znode = format!("{} --servers {}", binary("znode").display(), server.address());
     let mut mount = server.mount(&[]).with_shell(|shell| shell.variable("Z", znode));
@@ -116,8 +120,24 @@ fn a_file_that_has_kept_its_old_value_is_refused_once() {
         if number == 1 {
             mount.take_over(&[&server.address()]);
         }
-        mount.sh("mv q/f f.1").fails("Input/output error");
-        assert_eq!(mount.sh("cat f.1; mv q/f f.1; cat f.1").output(), "older\nold\n", "{loss}");
+        mount.sh("mv q/f f.1 || mv q/f f.1").fails("Input/output error");
+        expect_trace(&mut mount, "q/f", "write it again, or remove it");
+        let retry = "cat f.1; echo new > q/f && mv q/f f.1; cat f.1";
+        assert_eq!(mount.sh(retry).output(), "older\nnew\n", "{loss}");
+    }
+}
+
+#[test]
+fn a_file_stays_refused_in_take_overs_with_the_last_release() {
+    let Some(release) = LastRelease::find() else { return };
+    let server = Znoded::start();
+    let mut mount = release.mount(&server.address(), &[]);
+    mount.sh("echo good > f").ok();
+    for successor in [binary("znode-mount"), release.binary("znode-mount")] {
+        mount.sh("echo half > t; head -c 2000000 /dev/zero > t").fails("too large");
+        mount.take_over_by(&successor, &[&server.address()]);
+        mount.sh("mv t f || mv t f").fails("Input/output error");
+        assert_eq!(mount.sh("cat f; echo good > t && mv t f").ok(), "good\n");
     }
 }
 
