@@ -205,7 +205,7 @@ fn large_new_files_share_the_rate_limit_of_their_directory() {
 }
 
 #[test]
-fn small_new_files_share_that_limit_also_in_new_subdirectories() {
+fn large_new_files_share_that_limit_also_in_new_subdirectories() {
     let server = Znoded::start();
     let (here, _there, _proxy) = behind_proxy(&server, "stale=1h");
     wait_until_refreshed(&here);
@@ -213,11 +213,27 @@ fn small_new_files_share_that_limit_also_in_new_subdirectories() {
     let (mut client, began) = (WireClient::connect(&server.address()), now());
     for number in 0..150 {
         client.create(&format!("/app/empty/{number}"), None);
-        client.create(&format!("/app/empty/{number}/report"), Some(&[0; 15_000]));
+        client.create(&format!("/app/empty/{number}/report"), Some(&[0; 16_384]));
     }
     wait_until_refreshed(&here);
     let bytes = statistic(&here, "stale_bytes");
     assert!((700_000..1_100_000 + (now() - began) * 16_384).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn a_replaced_directory_of_small_files_is_fetched_at_once() {
+    let server = Znoded::start();
+    let (here, there, proxy) = behind_proxy(&server, "stale=1h,timeout=4");
+    let deploy = |length: usize| {
+        let fill = format!("head --bytes={length} /dev/zero | tee $(seq 120) > /dev/null");
+        there.sh(&format!("rm -rf conf; mkdir conf; cd conf; {fill}")).ok();
+    };
+    deploy(10);
+    wait_until_refreshed(&here);
+    here.sh("cat conf/*").ok();
+    deploy(16_000);
+    cut(&proxy, &here);
+    assert_eq!(here.sh("cat conf/* | wc --bytes").output(), "1920000\n");
 }
 
 #[test]
@@ -226,7 +242,7 @@ fn a_tiny_new_file_does_not_wait_for_a_bulk_copy() {
     let (here, there, proxy) = behind_proxy(&server, "stale=1h,timeout=4");
     wait_until_refreshed(&here);
     here.sh("ls app/empty").ok();
-    there.sh("cd app/empty; head --bytes=15000 /dev/zero | tee $(seq 200) > /dev/null").ok();
+    there.sh("cd app/empty; head --bytes=17000 /dev/zero | tee $(seq 200) > /dev/null").ok();
     there.sh("echo allow > app/empty/rule").ok();
     cut(&proxy, &here);
     assert_eq!(here.sh("cat app/empty/rule").ok(), "allow\n");

@@ -1,5 +1,5 @@
 //! Limits what `-o stale` fetches when no program asks for it: a large value that keeps changing,
-//! such as a log, and the files that no program has read. No I/O; time is an input.
+//! such as a log, and large files that no program has read. No I/O; time is an input.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -8,13 +8,8 @@ use std::time::Duration;
 
 use lru::LruCache;
 
-/// The rate limit of one account, in bytes a second. Values below this length are *small*, and are
-/// always fetched if a program has read them.
+/// The rate limit of one account, in bytes a second. Values below this length never wait.
 const RATE: u64 = 16 << 10;
-
-/// Values up to this length never wait. They cost about as much as the attributes of a new name, which
-/// have no limit either.
-const FREE_LENGTH: usize = 512;
 
 /// The burst allowance: how far the downloads of an account may run ahead of the rate limit.
 const BURST: Duration = Duration::from_secs(48);
@@ -22,14 +17,14 @@ const BURST: Duration = Duration::from_secs(48);
 /// Files that are deleted while they wait would accumulate.
 const POSTPONED_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).unwrap();
 
-fn is_small(length: usize) -> bool {
-    (length as u64) < RATE
+/// Returns the whole seconds that a value takes at the rate limit.
+fn cost(length: usize) -> Duration {
+    Duration::from_secs(length as u64 / RATE)
 }
 
-/// The accounts, by the znode that pays and whether they are for small values. A new rule in a
-/// directory must not wait for the large files beside it.
+/// The accounts, by the znode that pays.
 #[derive(Default)]
-pub(super) struct Downloads(BTreeMap<(Arc<str>, bool), Account>);
+pub(super) struct Downloads(BTreeMap<Arc<str>, Account>);
 
 struct Account {
     /// When the past downloads would have ended at the rate limit.
@@ -43,13 +38,8 @@ impl Account {
         self.paid_at <= now + BURST
     }
 
-    /// Large values pay only for whole seconds.
     fn charge(&mut self, length: usize, now: Duration) {
-        let cost = match length as u64 {
-            small @ ..RATE => Duration::from_micros(small * 1_000_000 / RATE),
-            large => Duration::from_secs(large / RATE),
-        };
-        self.paid_at = self.paid_at.max(now) + cost;
+        self.paid_at = self.paid_at.max(now) + cost(length);
     }
 }
 
@@ -63,12 +53,11 @@ impl Downloads {
         length: usize,
         now: Duration,
     ) -> bool {
-        if length <= FREE_LENGTH || is_small(length) && payer.is_none() {
+        if cost(length).is_zero() {
             return true;
         }
         let new = || Account { paid_at: now, postponed: LruCache::sparse(POSTPONED_MAX) };
-        let key = (payer.unwrap_or(znode).into(), is_small(length));
-        let account = self.0.entry(key).or_insert_with(new);
+        let account = self.0.entry(payer.unwrap_or(znode).into()).or_insert_with(new);
         let is_allowed = account.postponed.is_empty() && account.has_credit(now);
         if is_allowed {
             account.charge(length, now);
@@ -87,15 +76,12 @@ impl Downloads {
         now: Duration,
     ) -> Vec<Arc<str>> {
         let mut allowed = Vec::new();
-        self.0.retain(|(_, is_for_small), account| {
+        self.0.retain(|_, account| {
             while allowed.len() < count
                 && account.has_credit(now)
                 && let Some((znode, ())) = account.postponed.pop_lru()
             {
-                // Each new length comes to `allow`, so a value that has grown waits in its new account.
-                if let Some(length) = missing_length(&znode)
-                    && is_small(length) == *is_for_small
-                {
+                if let Some(length) = missing_length(&znode) {
                     account.charge(length, now);
                     allowed.push(znode);
                 }
@@ -137,44 +123,38 @@ mod tests {
         assert!(times.all(|now| downloads.allow(&status, None, 32_000, now)));
     }
 
-    /// Returns the downloads after 200 new files of 8 KiB in `/d`, of which the first 97 are allowed.
+    const LARGE: usize = RATE as usize;
+
+    /// Returns the downloads after 200 large new files in `/d`, of which the first 49 are allowed.
     fn with_backlog() -> Downloads {
         let mut downloads = Downloads::default();
         let mut allow = |name: usize, length| {
             downloads.allow(&format!("/d/{name}").into(), Some("/d"), length, Duration::ZERO)
         };
-        assert!(allow(1000, 1_000_000) && !allow(1001, 1_000_000));
-        assert_eq!((0..200).filter(|name| allow(*name, 8 << 10)).count(), 97);
-        assert!(allow(999, FREE_LENGTH), "a new rule does not wait for a bulk copy");
+        assert_eq!((0..200).filter(|name| allow(*name, LARGE)).count(), 49);
+        assert!((200..1000).all(|name| allow(name, LARGE - 1)), "small values never wait");
         downloads
     }
 
     #[test]
-    fn unread_files_take_turns_and_small_ones_do_not_wait_for_large_ones() {
-        let (mut downloads, now) = (with_backlog(), Duration::from_secs(1));
-        assert!(!downloads.allow(&"/d/busy".into(), Some("/d"), 8 << 10, now));
-        let allowed = downloads.take_postponed(8, |_| Some(8 << 10), now);
-        assert_eq!(allowed, ["/d/97".into(), "/d/98".into()]);
+    fn large_unread_files_take_turns() {
+        let (mut downloads, now) = (with_backlog(), Duration::from_secs(2));
+        assert!(!downloads.allow(&"/d/busy".into(), Some("/d"), LARGE, now));
+        let allowed = downloads.take_postponed(8, |_| Some(LARGE), now);
+        assert_eq!(allowed, ["/d/49".into(), "/d/50".into()]);
     }
 
     #[test]
     fn files_that_were_deleted_while_they_waited_delay_no_other() {
-        let missing_length = |znode: &str| (znode == "/d/199").then_some(8 << 10);
+        let missing_length = |znode: &str| (znode == "/d/199").then_some(LARGE);
         let allowed = with_backlog().take_postponed(8, missing_length, Duration::from_secs(1));
         assert_eq!(allowed, ["/d/199".into()]);
     }
 
     #[test]
-    fn small_files_do_not_pay_for_one_that_has_grown_while_it_waited() {
-        let missing_length = |znode: &str| Some(if znode == "/d/97" { 900_000 } else { 8 << 10 });
-        let allowed = with_backlog().take_postponed(8, missing_length, Duration::from_secs(1));
-        assert_eq!(allowed, ["/d/98".into(), "/d/99".into()]);
-    }
-
-    #[test]
     fn what_exceeds_the_count_keeps_its_turn() {
         let (mut downloads, now) = (with_backlog(), Duration::from_secs(1000));
-        assert_eq!(downloads.take_postponed(1, |_| Some(8 << 10), now), ["/d/97".into()]);
-        assert_eq!(downloads.take_postponed(1, |_| Some(8 << 10), now), ["/d/98".into()]);
+        assert_eq!(downloads.take_postponed(1, |_| Some(LARGE), now), ["/d/49".into()]);
+        assert_eq!(downloads.take_postponed(1, |_| Some(LARGE), now), ["/d/50".into()]);
     }
 }
