@@ -110,7 +110,7 @@ pub fn recover(
     environment: &Environment,
 ) -> Result<RecoveredMember, StartError> {
     // Opening the files may need its space.
-    trim_history(config, &*disks.data, &*disks.log, &*environment.clock);
+    trim_history(config, &*disks.data, &*disks.log, &*environment.clock, false);
     let options = recovery::storage_options(config);
     let mut storage = Storage::open(Arc::clone(&disks.data), Arc::clone(&disks.log), options)?;
     let incomplete = match config.is_member() {

@@ -14,6 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
 
+/// The free space of a file system that reports no size, such as ramfs.
+pub(crate) const UNKNOWN_SPACE: u64 = u64::MAX;
+
 /// A disk operation, for errors and fault injection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DiskOperation {
@@ -149,7 +152,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns the number of completed syncs, of files and of the directory.
     fn sync_count(&self) -> u64;
 
-    /// Returns the free space in bytes.
+    /// Returns the free space in bytes, or `u64::MAX` if the file system reports no size.
     fn free_space(&self) -> Result<u64, DiskError>;
 
     /// Returns how many more files can be created, if the file system limits that.

@@ -173,15 +173,16 @@ pub(crate) fn purge_old(shared: &SharedState, snapshots: &SnapshotFiles, log: &L
     if let Err(error) = purge(snapshots, log, policy.snapshots_kept) {
         warn!(%error, "cannot remove old snapshots and logs");
     }
-    trim_history(&shared.config, snapshots.disk(), &**log.disk(), &*shared.clock);
+    let is_full = shared.status.borrow().disk_full;
+    trim_history(&shared.config, snapshots.disk(), &**log.disk(), &*shared.clock, is_full);
 }
 
 /// Trims the history. If space is still short, purges without waiting for the next snapshot, which a
 /// full disk would never take, or for `autopurge.purgeInterval`.
 pub(crate) fn make_room(shared: &SharedState, snapshots: &SnapshotFiles, log: &LogReader) {
     let Some(policy) = shared.config.purge else { return };
-    trim_history(&shared.config, snapshots.disk(), &**log.disk(), &*shared.clock);
     let is_full = shared.status.borrow().disk_full;
+    trim_history(&shared.config, snapshots.disk(), &**log.disk(), &*shared.clock, is_full);
     match is_purge_urgent(snapshots, log, policy.snapshots_kept, is_full) {
         Ok(true) => purge_old(shared, snapshots, log),
         Ok(false) => {}
@@ -195,12 +196,14 @@ pub(crate) fn trim_history(
     data: &dyn Disk,
     log: &dyn Disk,
     clock: &dyn Clock,
+    is_full: bool,
 ) {
     let Some(policy) = config.purge else { return };
     let retention = Retention {
         time: policy.history_time,
         bytes_max: if policy.history_time.is_zero() { 0 } else { policy.history_bytes_max },
         segment_length: config.log_preallocation,
+        is_full,
     };
     if let Err(error) = history::trim(data, log, retention, clock.wall_ms()) {
         warn!(%error, "cannot remove old history");

@@ -15,6 +15,8 @@ use znodefs::SessionId;
 use znodefs::wire::role::rule::GROUP_SCHEME;
 use znodefs_core::txn::Identity;
 
+use crate::persistence::disk::file::free_space_of;
+
 /// The file in use, and the one before it.
 pub(crate) const CLIENTS_NAMES: [&str; 2] = ["clients", "clients.old"];
 
@@ -79,8 +81,7 @@ fn append(directory: &Path, text: &str) -> io::Result<()> {
     let [current, old] = CLIENTS_NAMES.map(|name| directory.join(name));
     let mut file = File::options().append(true).create(true).mode(0o600).open(&current)?;
     file.write_all(text.as_bytes())?;
-    let disk = nix::sys::statvfs::fstatvfs(&file)?;
-    let free = disk.blocks_available() * disk.fragment_size();
+    let free = free_space_of(&file)?;
     if file.metadata()?.len() > FILE_LENGTH_MAX.min(free / FREE_SPACE_DIVISOR) {
         fs::rename(current, old)?;
     }

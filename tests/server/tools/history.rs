@@ -258,6 +258,31 @@ fn history_is_the_first_thing_to_go_on_a_full_disk() {
 }
 
 #[test]
+fn a_disk_that_reports_no_size_keeps_the_history_and_its_authors() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let mut ensemble = Ensemble::configure(1, 0, MANY_SNAPSHOTS);
+    let (data, directory) = (ensemble.data_directory(1), Directory::new());
+    // A tmpfs without a limit has no blocks, like ramfs.
+    let _disk = SmallDisk::mount(&data, 0);
+    ensemble.start_member(1);
+    ensemble.wait_until_serving(1);
+    let mut client = WireClient::connect(&ensemble.address(1));
+    client.create("/t", None);
+    let first = client.stat("/t").unwrap().czxid;
+
+    wait_until("the history grows", SOON, || {
+        WireClient::connect(&ensemble.address(1)).set("/t", None);
+        history_files(&data) >= 8
+    });
+    back_up(&data, &directory, &first.to_string()).0.ok();
+    let changes = znoded(["history", text(&data), "/t"]).ok();
+    assert!(changes.lines().last().unwrap().contains("127.0.0.1"), "{changes}");
+    assert!(!ensemble.log_text(1).contains("little free space"));
+}
+
+#[test]
 fn the_history_leaves_inodes_to_the_replica() {
     if !Feature::Tmpfs.is_available() {
         return;

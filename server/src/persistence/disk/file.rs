@@ -15,7 +15,7 @@ use nix::fcntl::{FallocateFlags, Flock, FlockArg, fallocate};
 use nix::sys::statvfs::fstatvfs;
 use tracing::{info, warn};
 
-use super::{Disk, DiskError, DiskFile, DiskOperation};
+use super::{Disk, DiskError, DiskFile, DiskOperation, UNKNOWN_SPACE};
 
 /// The directory inside a dataDir; the number is the version of its layout.
 pub(crate) const DIRECTORY_NAME: &str = "znodefs-1";
@@ -309,11 +309,18 @@ impl Disk for FileDisk {
     fn free_space(&self) -> Result<u64, DiskError> {
         // Read-only users need no space.
         let Some(writable) = &self.writable else { return Ok(0) };
-        match fstatvfs(&writable.directory) {
-            Ok(status) => Ok(status.blocks_available() * status.fragment_size()),
-            Err(errno) => Err(DiskError::new(DiskOperation::FreeSpace, &self.path, errno.into())),
-        }
+        free_space_of(&writable.directory)
+            .map_err(|error| DiskError::new(DiskOperation::FreeSpace, &self.path, error))
     }
+}
+
+/// Returns the free bytes of a file's file system, or [`UNKNOWN_SPACE`].
+pub(crate) fn free_space_of(file: &File) -> io::Result<u64> {
+    let status = fstatvfs(file)?;
+    Ok(match status.blocks() {
+        0 => UNKNOWN_SPACE,
+        _ => status.blocks_available().saturating_mul(status.fragment_size()),
+    })
 }
 
 struct OsFile {

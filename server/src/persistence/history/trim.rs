@@ -6,7 +6,7 @@ use tracing::{debug, warn};
 use znodefs::calendar::format_time;
 
 use super::{File, begins_with_empty_tree, extent, header, list};
-use crate::persistence::disk::{Disk, DiskError, remove_if_exists};
+use crate::persistence::disk::{Disk, DiskError, UNKNOWN_SPACE, remove_if_exists};
 use crate::persistence::file_header::FileKind;
 use crate::persistence::log::index::parse_segment_name;
 use crate::persistence::snapshot::parse_snapshot_name;
@@ -24,6 +24,8 @@ pub(crate) struct Retention {
     pub bytes_max: u64,
     /// The length of a new log segment.
     pub segment_length: u64,
+    /// Whether writes fail for lack of space. A disk of unknown size shows no earlier sign.
+    pub is_full: bool,
 }
 
 /// The snapshots or the segments of the history.
@@ -128,7 +130,8 @@ fn find_shortage(
     retention: Retention,
 ) -> Result<Option<String>, DiskError> {
     for (usage, other) in [(data, log), (log, data)] {
-        if usage.lacks_space(other)? {
+        let is_full = retention.is_full && usage.disk.free_space()? == UNKNOWN_SPACE;
+        if is_full || usage.lacks_space(other)? {
             return Ok(Some(format!("little free space in {}", usage.disk.path().display())));
         }
         if usage.lacks_files(other) {
@@ -171,11 +174,15 @@ mod tests {
     use std::time::UNIX_EPOCH;
 
     use super::*;
-    use crate::persistence::FileDisk;
     use crate::persistence::history::HISTORY_PREFIX;
+    use crate::persistence::{FileDisk, MemoryDisk};
 
-    const DAY: Retention =
-        Retention { time: Duration::from_secs(24), bytes_max: 1000, segment_length: 10 };
+    const DAY: Retention = Retention {
+        time: Duration::from_secs(24),
+        bytes_max: 1000,
+        segment_length: 10,
+        is_full: false,
+    };
 
     /// Trims files of 100 bytes at second 100, and returns the history that remains.
     fn trimmed(retention: Retention) -> String {
@@ -208,6 +215,17 @@ mod tests {
         assert_eq!(for_seconds(24), "snapshot.3 log.4 snapshot.6 log.7");
         assert_eq!(for_seconds(10), "snapshot.6 log.7");
         assert_eq!(for_seconds(0), "");
+    }
+
+    #[test]
+    fn a_disk_of_unknown_size_is_short_of_space_only_when_writes_fail() {
+        let disk = MemoryDisk::new(0);
+        disk.set_capacity(Some(UNKNOWN_SPACE));
+        let usage = Usage { disk: &disk, count: 1, bytes: 100, reserve: 1 << 40 };
+        for is_full in [false, true] {
+            let shortage = find_shortage(&usage, &usage, Retention { is_full, ..DAY }).unwrap();
+            assert_eq!(shortage.is_some(), is_full);
+        }
     }
 
     #[test]
