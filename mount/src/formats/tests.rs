@@ -72,8 +72,8 @@ fn releases_with_and_without_an_extension_understand_each_other() {
     assert_eq!(numbers(whole), None, "half an extension");
 }
 
-/// The releases whose mounts `samples/record.py` has recorded, with formats 1 to 6.
-const RELEASES: [&str; 6] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
+/// The releases whose mounts `samples/record.py` has recorded, with formats 1 to 7.
+const RELEASES: [&str; 7] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"];
 
 fn sample(release: &str, message: &str) -> Vec<u8> {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/formats/samples");
@@ -87,9 +87,10 @@ fn the_messages_of_each_release_are_read_and_written_byte_for_byte() {
         assert!(encode(Decoder(&offer).offer().unwrap()).unwrap().starts_with(&offer), "{release}");
         let state = sample(release, "state");
         let (v1, appendix) = Decoder(&state).state::<v1::Handover>().unwrap();
-        let Extensions { v2, v3, v4, v5, v6, .. } = appendix;
-        let parts = [encode(v1), encode(v2), encode(v3), encode(v4), encode(v5), encode(v6)]
-            .map(Result::unwrap);
+        let Extensions { v2, v3, v4, v5, v6, v7 } = appendix;
+        let parts =
+            [encode(v1), encode(v2), encode(v3), encode(v4), encode(v5), encode(v6), encode(v7)]
+                .map(Result::unwrap);
         assert_eq!(parts[..=appended].concat(), state, "{release}");
     }
 }
