@@ -11,7 +11,7 @@ use znodefs_core::tree::{DataTree, OwnerKind};
 
 use super::zookeeper::snapshot;
 use crate::persistence::directories::{APACHE_DIRECTORY_NAME, apache_data};
-use crate::persistence::disk::file::create_data_dir;
+use crate::persistence::disk::file::{create_data_dir, sync_with_ancestors};
 use crate::persistence::snapshot::snapshot_name;
 use crate::tools::backup::consistent_state;
 use crate::tools::data_dir::location::Location;
@@ -93,7 +93,7 @@ fn write(tree: &DataTree, epoch: Epoch, id: u64, target: &Path) -> Result<(), To
     }
     let my_id = target.join("myid");
     if id != 0 && !my_id.exists() {
-        fs::write(&my_id, format!("{id}\n")).map_err(failed)?;
+        write_synced(&my_id, &format!("{id}\n")).map_err(failed)?;
         give_to_owner_of(target, &my_id)?;
     }
     let staging = target.join(format!("{APACHE_DIRECTORY_NAME}.new-{}", std::process::id()));
@@ -102,7 +102,7 @@ fn write(tree: &DataTree, epoch: Epoch, id: u64, target: &Path) -> Result<(), To
         .and_then(|()| give_to_owner_of(target, &staging))
         // Replaces an empty directory.
         .and_then(|()| fs::rename(&staging, &inner).map_err(failed))
-        .and_then(|()| File::open(target).and_then(|target| target.sync_all()).map_err(failed));
+        .and_then(|()| sync_with_ancestors(target).map_err(failed));
     if written.is_err() {
         let _ = fs::remove_dir_all(&staging);
     }
@@ -119,10 +119,13 @@ fn fill(tree: &DataTree, epoch: Epoch, id: u64, directory: &Path) -> io::Result<
     out.into_inner()?.sync_all()?;
     if id != 0 {
         for name in ["acceptedEpoch", "currentEpoch"] {
-            let path = directory.join(name);
-            fs::write(&path, epoch.0.to_string())?;
-            File::open(&path)?.sync_all()?;
+            write_synced(&directory.join(name), &epoch.0.to_string())?;
         }
     }
     File::open(directory)?.sync_all()
+}
+
+fn write_synced(path: &Path, text: &str) -> io::Result<()> {
+    fs::write(path, text)?;
+    File::open(path)?.sync_all()
 }

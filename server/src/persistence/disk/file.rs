@@ -79,13 +79,16 @@ impl FileDisk {
         }
         let path = data_dir.join(DIRECTORY_NAME);
         match DirBuilder::new().mode(DIRECTORY_MODE).create(&path) {
-            // The new directory's name must survive a crash.
-            Ok(()) => File::open(data_dir)
-                .and_then(|parent| parent.sync_all())
-                .map_err(|error| DiskError::new(DiskOperation::SyncDirectory, data_dir, error))?,
+            Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(DiskError::new(DiskOperation::Create, path, error).into()),
         }
+        // The lock file shows that an earlier process has finished this step.
+        if !path.join(LOCK_NAME).exists() {
+            sync_with_ancestors(data_dir)
+                .map_err(|error| DiskError::new(DiskOperation::SyncDirectory, data_dir, error))?;
+        }
+
         let directory =
             File::open(&path).map_err(|error| DiskError::new(DiskOperation::Open, &path, error))?;
         let lock = lock(&path)?;
@@ -141,6 +144,21 @@ pub(crate) fn create_data_dir(data_dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         other => other,
     }
+}
+
+/// Syncs a directory and those above it on its file system, since all may just have been created.
+/// Skips those that this user may not read, and so has not created.
+pub(crate) fn sync_with_ancestors(directory: &Path) -> io::Result<()> {
+    let device = fs::metadata(directory)?.dev();
+    let is_on_device = |path: &&Path| fs::metadata(path).is_ok_and(|it| it.dev() == device);
+    let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
+    for ancestor in directory.ancestors().take_while(is_on_device) {
+        match File::open(ancestor) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+            opened => opened?.sync_all()?,
+        }
+    }
+    Ok(())
 }
 
 /// Removes the access of other users to the directory and its files. Only warns on failure: the
