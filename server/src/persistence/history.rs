@@ -124,3 +124,23 @@ fn list(disk: &dyn Disk, parse: fn(&str) -> Option<Zxid>) -> Result<Vec<File>, D
     files.sort_by_key(|file| (file.history_length.is_none(), file.zxid));
     Ok(files)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::persistence::MemoryDisk;
+    use crate::persistence::tests::{
+        ENSEMBLE, append_each, counters, open_log, segment_names, zxid,
+    };
+
+    #[test]
+    fn a_crash_brings_no_uncommitted_transaction_back() {
+        for seed in 0..16 {
+            let disk = MemoryDisk::new(seed);
+            append_each(&mut open_log(&disk).unwrap(), 1..=5);
+            cut_after(&disk, &segment_names(&disk)[0], Salt::new(ENSEMBLE), zxid(2)).unwrap();
+            disk.crash();
+            assert_eq!(counters(&open_log(&disk).unwrap()).unwrap(), [1, 2]);
+        }
+    }
+}

@@ -184,6 +184,12 @@ impl MemoryDisk {
         self.state.lock().power = Some(count);
     }
 
+    /// Ends a power failure without losing anything, as if only the process had been killed.
+    #[cfg(test)]
+    pub fn restore_power(&self) {
+        self.state.lock().power = None;
+    }
+
     /// Whether the power is off.
     pub fn is_off(&self) -> bool {
         self.state.lock().power == Some(u64::MAX)

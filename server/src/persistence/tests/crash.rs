@@ -5,28 +5,39 @@ use proptest::prelude::*;
 
 use super::model::{Model, Step, all_steps};
 
-/// Runs `steps` once for every change of the disk with a power failure there; then restarts,
-/// continues, and crashes again.
-fn cut_power_everywhere(steps: &[Step], seeds: u64) {
-    let mut whole = Model::new(0);
-    whole.reopen();
-    let begin = whole.disk.changes();
-    whole.run_until_stop(steps);
-    let changes = whole.disk.changes() - begin;
-    for cut in 0..changes {
-        for seed in 0..seeds {
-            let mut model = Model::new(seed << 32 | cut);
+/// Runs `steps` once for every change of the disk, with a power failure or a kill there; then
+/// restarts, continues, and crashes again. Nine rounds combine each such end with each use of disks.
+fn cut_power_everywhere(steps: &[Step], rounds: u64) {
+    for round in 0..rounds {
+        for cut in 0.. {
+            let mut model = Model::new(cut * 3_000 + round);
             model.reopen();
             model.disk.cut_power_after(cut);
             model.run_until_stop(steps);
-            model.disk.crash();
-            // Interrupt some starts, too.
-            if seed % 2 == 1 {
-                model.disk.cut_power_after(cut % 7);
-                let _ = model.start();
-                model.disk.crash();
+            if !model.disk.is_off() {
+                break;
             }
+
+            match round / 3 % 3 {
+                0 => model.crash(),
+                1 => {
+                    // The next start is interrupted too.
+                    model.crash();
+                    model.disk.cut_power_after(cut % 7);
+                    let _ = model.start();
+                    model.crash();
+                }
+                _ => {
+                    // After a kill, the start sees changes that only the page cache has.
+                    model.disk.restore_power();
+                    model.reopen();
+                    model.run(&[Step::Append(vec![1]), Step::Sync], true);
+                    model.crash_when_idle();
+                }
+            }
+
             model.reopen();
+            model.check_no_gap();
             model.run(&[Step::Append(vec![10, 600]), Step::Sync, Step::Crash], true);
             model.run(&[Step::Append(vec![1]), Step::Sync, Step::Kill], true);
         }
@@ -34,8 +45,29 @@ fn cut_power_everywhere(steps: &[Step], seeds: u64) {
 }
 
 #[test]
+fn a_crash_undoes_neither_a_finished_step_nor_a_clean_shutdown() {
+    let steps = all_steps();
+    for count in 0..=steps.len() {
+        for round in 0..12 {
+            let mut model = Model::new(count as u64 * 12 + round);
+            model.reopen();
+            model.run(&steps[..count], true);
+            assert!(round < 9 || model.shut_down().is_ok());
+            model.crash_when_idle();
+        }
+    }
+}
+
+#[test]
+fn a_crash_during_a_purge_leaves_no_gap() {
+    let snapshot = [Step::Append(vec![600; 7]), Step::Snapshot { back: 0 }];
+    let purge = [Step::Purge { keep: 1 }];
+    cut_power_everywhere(&[&snapshot[..], &snapshot, &snapshot, &snapshot, &purge].concat(), 18);
+}
+
+#[test]
 fn a_crash_at_any_change_loses_nothing_acknowledged() {
-    cut_power_everywhere(&all_steps(), 6);
+    cut_power_everywhere(&all_steps(), 9);
 }
 
 #[test]
@@ -130,7 +162,7 @@ proptest! {
             model.disk.cut_power_after(cut);
         }
         model.run(&steps, true);
-        model.disk.crash();
+        model.crash();
         model.reopen();
     }
 }

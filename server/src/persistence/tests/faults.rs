@@ -22,7 +22,7 @@ const OPERATIONS: [DiskOperation; 9] = [
 fn fail_everywhere(steps: &[Step], errno: i32, times: u64) {
     for operation in OPERATIONS {
         for nth in 0..120 {
-            let mut model = Model::new(nth);
+            let mut model = Model::on_one_disk(nth);
             model.reopen();
             model.disk.inject(Fault::new(operation, errno).after(nth).times(times));
             model.run_until_stop(steps);
@@ -47,9 +47,28 @@ fn zookeeper_3701_item_15_a_full_disk_is_never_ignored() {
 }
 
 #[test]
+fn a_crash_brings_back_nothing_of_a_refused_batch() {
+    let batch = [Step::Append(vec![300; 4]), Step::Sync];
+    for operation in [DiskOperation::Open, DiskOperation::Write] {
+        // The refused batch begins the log, continues a segment, or begins the next one.
+        for earlier in 0..5 {
+            for seed in 0..24 {
+                let mut model = Model::new(seed);
+                model.reopen();
+                (0..earlier).for_each(|_| model.run(&batch, true));
+                model.disk.inject(Fault::new(operation, libc::ENOSPC).on("log."));
+                model.run(&batch, true);
+                model.crash_when_idle();
+                model.reopen();
+            }
+        }
+    }
+}
+
+#[test]
 fn a_full_disk_of_any_size_recovers_with_more_space() {
     for capacity in (2_000..60_000).step_by(1_111) {
-        let mut model = Model::new(capacity);
+        let mut model = Model::on_one_disk(capacity);
         model.reopen();
         model.disk.set_capacity(Some(capacity));
         model.run_until_stop(&all_steps());

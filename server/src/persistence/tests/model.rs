@@ -40,7 +40,10 @@ pub(crate) enum Step {
 pub(crate) struct Stop;
 
 pub(crate) struct Model {
+    /// The disk for faults: `data`, `log` or both.
     pub disk: MemoryDisk,
+    data: MemoryDisk,
+    log: MemoryDisk,
     parts: Option<StorageParts>,
     /// All transactions that may exist.
     history: Vec<Entry>,
@@ -56,13 +59,14 @@ pub(crate) struct Model {
 }
 
 impl Model {
+    /// The seed also decides whether the log has a disk of its own, and which of the two fails.
     pub(crate) fn new(seed: u64) -> Model {
-        Model::on(MemoryDisk::new(seed))
-    }
-
-    pub(crate) fn on(disk: MemoryDisk) -> Model {
+        let data = MemoryDisk::new(seed);
+        let log = if seed.is_multiple_of(3) { data.clone() } else { MemoryDisk::at("/log", !seed) };
         Model {
-            disk,
+            disk: if seed % 3 == 1 { log.clone() } else { data.clone() },
+            data,
+            log,
             parts: None,
             history: Vec::new(),
             certain: 0,
@@ -71,6 +75,10 @@ impl Model {
             unique: 0,
             new_epoch: true,
         }
+    }
+
+    pub(crate) fn on_one_disk(seed: u64) -> Model {
+        Model::new(3 * seed)
     }
 
     /// Returns the number of transactions.
@@ -83,7 +91,7 @@ impl Model {
         for step in steps {
             if self.parts.is_none() || self.step(step).is_err() {
                 if crash {
-                    self.disk.crash();
+                    self.crash();
                 }
                 self.reopen();
             }
@@ -93,7 +101,7 @@ impl Model {
     /// Runs the steps until the process exits.
     pub(crate) fn run_until_stop(&mut self, steps: &[Step]) {
         for step in steps {
-            if self.step(step).is_err() {
+            if self.step(step).is_err() || self.disk.is_off() {
                 break;
             }
         }
@@ -115,15 +123,58 @@ impl Model {
             Step::Install { back, new } => self.install(*back, *new),
             Step::Epoch => self.next_epoch(),
             Step::Restart => {
-                self.sync()?;
-                self.parts.take().ok_or(Stop)?.log.close().map_err(|_| Stop)?;
+                self.shut_down()?;
                 self.try_reopen()
             }
             Step::Kill => self.try_reopen(),
             Step::Crash => {
-                self.disk.crash();
+                self.crash();
                 self.try_reopen()
             }
+        }
+    }
+
+    pub(crate) fn shut_down(&mut self) -> Result<(), Stop> {
+        self.sync()?;
+        self.parts.take().ok_or(Stop)?.log.close().map_err(|_| Stop)
+    }
+
+    /// Crashes the machine.
+    pub(crate) fn crash(&mut self) {
+        self.parts = None;
+        self.data.crash();
+        self.log.crash();
+    }
+
+    /// Crashes the machine between two operations, which must undo none of the finished ones.
+    #[track_caller]
+    pub(crate) fn crash_when_idle(&mut self) {
+        let before = self.files();
+        self.crash();
+        assert_eq!(self.files(), before, "the crash has undone a finished operation");
+    }
+
+    /// Returns the names and checksums of the files that a start reads, without their unused space.
+    fn files(&self) -> Vec<(String, u32)> {
+        let mut files = Vec::new();
+        for disk in [&self.data, &self.log] {
+            for name in disk.names().into_iter().filter(|name| !name.ends_with(".tmp")) {
+                let bytes = disk.contents(&name).unwrap();
+                let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+                files.push((name, crc32c::crc32c(&bytes[..used])));
+            }
+        }
+        files
+    }
+
+    /// Checks what a start does not read, but a learner or a fallback to an older snapshot would.
+    pub(crate) fn check_no_gap(&self) {
+        let StorageParts { reader, snapshots, .. } = self.parts.as_ref().unwrap();
+        let logged = reader.read_after(reader.base()).unwrap().map(|record| record.unwrap().0);
+        let expected = self.history.iter().map(|(zxid, _)| *zxid);
+        assert!(logged.eq(expected.filter(|zxid| *zxid > reader.base())));
+        for snapshot in snapshots.list().unwrap() {
+            assert!(snapshot.zxid >= reader.base(), "{} lacks the log after it", snapshot.name);
         }
     }
 
@@ -263,8 +314,7 @@ impl Model {
     /// Starts, possibly with disk errors, and checks the history after success.
     pub(crate) fn start(&mut self) -> Result<(), StorageError> {
         self.parts = None;
-        let disk = shared(&self.disk);
-        let storage = Storage::open(disk.clone(), disk, storage_options())?;
+        let storage = Storage::open(shared(&self.data), shared(&self.log), storage_options())?;
         let restored = storage.restore(load)?;
         let (zxid, mut found) = restored.unwrap_or_default();
         storage.replay_after(zxid, |zxid, payload| {
