@@ -8,7 +8,12 @@ mod copy;
 mod kill;
 mod machine;
 mod power_cut_copy;
+mod sync_before_exit;
 mod sync_before_reply;
+mod trace;
+
+/// Settings for small log segments, and no snapshots.
+const SEGMENTS: &str = "preAllocSize=64\nsnapSizeLimitInKb=1000000\n";
 
 /// Returns the number of rounds.
 fn rounds() -> u64 {

@@ -1,34 +1,61 @@
-//! The order of system calls: the log is synced before the client gets its reply.
+//! The order of system calls: a client gets its reply only after the record is synced, and each
+//! name that leads to it.
 
-use std::process::Command;
+use std::path::Path;
 use std::time::Duration;
 
-use znodefs_tests::process::finished_lines;
 use znodefs_tests::{
     Directory, Feature, Process, WireClient, Znoded, free_port, server, wait_until,
 };
 
-/// A value that appears in no other system call.
-const MARK: &str = "a-value-that-no-other-call-contains";
+use crate::SEGMENTS;
+use crate::trace::{Call, Unsynced, calls, traced};
 
-/// Returns the calls in the order in which they returned, as `PID call(…) = result`, with
-/// interrupted lines joined.
-fn returned_calls(trace: &str) -> Vec<String> {
-    let mut unfinished = std::collections::HashMap::new();
-    let mut returned = Vec::new();
-    for line in trace.lines() {
-        let Some((pid, call)) = line.split_once(' ') else { continue };
-        let call = call.trim_start();
-        if let Some(start) = call.strip_suffix(" <unfinished ...>") {
-            unfinished.insert(pid.to_string(), start.to_string());
-        } else if call.starts_with("<... ") {
-            let rest = call.split_once(" resumed>").map_or("", |(_, rest)| rest);
-            returned.push(unfinished.remove(pid).unwrap_or_default() + rest);
-        } else {
-            returned.push(call.to_string());
-        }
+const LIMIT: Duration = Duration::from_secs(60);
+const WRITES: usize = 12;
+
+fn is_reply(call: &Call) -> bool {
+    matches!(call, Call::Write(to, data) if to.is_relative() && data.contains("/marked"))
+}
+
+/// Traces a new replica while a client fills several segments.
+fn trace_writes(directories: &str) -> Vec<Call> {
+    let (home, port) = (Directory::new(), free_port());
+    let settings = format!("clientPort={port}\nclientPortAddress=127.0.0.1\n{SEGMENTS}");
+    std::fs::write(home.join("zoo.cfg"), settings + directories).unwrap();
+    let trace = home.join("trace");
+    let mut command = traced(&Znoded::command(&home, port), &trace);
+    let _process = Process::spawn(&mut command, &home.join("znoded.log"));
+    wait_until("the replica serves", LIMIT, || server::is_serving(port));
+
+    let mut client = WireClient::connect(&format!("127.0.0.1:{port}"));
+    for number in 0..WRITES {
+        client.create(&format!("/marked-{number}"), Some(&[b'x'; 20_000]));
     }
-    returned
+    let replies = || calls(&trace).into_iter().filter(is_reply).count();
+    wait_until("the trace is written", LIMIT, || replies() == WRITES);
+    calls(&trace)
+}
+
+fn check_replies(disk: &Path, calls: &[Call]) {
+    let (mut unsynced, mut segments, mut replies) = (Unsynced::default(), Vec::new(), 0);
+    for call in calls {
+        match call {
+            // It frees the unused space of a finished segment.
+            Call::Truncate(_) => continue,
+            _ if is_reply(call) => {
+                replies += 1;
+                assert_eq!(segments.len(), replies, "each reply follows its record");
+                unsynced.assert_durable(disk, "a reply");
+            }
+            Call::Write(segment, data) if data.contains("/marked") => segments.push(segment),
+            _ => {}
+        }
+        unsynced.apply(call);
+    }
+
+    segments.dedup();
+    assert!(segments.len() > 1 && segments[0].starts_with(disk), "{segments:?}");
 }
 
 #[test]
@@ -36,40 +63,9 @@ fn the_log_is_synced_before_the_reply_is_sent() {
     if !Feature::Tracing.is_available() {
         return;
     }
-    let (directory, port) = (Directory::new(), free_port());
-    let trace = directory.join("trace");
-    let znoded = Znoded::command(&directory, port);
-    let mut command = Command::new("strace");
-    command.args(["-f", "-s", "4096", "-o"]).arg(&trace);
-    let calls = "write,writev,pwrite64,pwritev,pwritev2,sendto,sendmsg,fdatasync,fsync,\
-                 io_uring_enter,sync_file_range";
-    command.arg("-e").arg(format!("trace={calls}"));
-    // A traced process would survive its tracer.
-    command.args(["setpriv", "--pdeathsig=KILL"]);
-    command.arg(znoded.get_program()).args(znoded.get_args());
-    let _process = Process::spawn(&mut command, &directory.join("znoded.log"));
-    wait_until("the replica serves", Duration::from_secs(60), || server::is_serving(port));
-    let address = format!("127.0.0.1:{port}");
-    let mut client = WireClient::connect(&address);
-    client.create("/marked", Some(MARK.as_bytes()));
-    client.create("/replied-to", Some(b""));
-    let written = || finished_lines(&trace);
-    wait_until("the trace is written", Duration::from_secs(10), || {
-        written().matches("/replied-to").count() >= 2
-    });
-    let calls = returned_calls(&written());
-    let position = |what: &str, from: usize, matches: &dyn Fn(&str) -> bool| {
-        let found = calls.iter().skip(from).position(|call| matches(call));
-        from + found.unwrap_or_else(|| panic!("no {what} in:\n{}", calls.join("\n")))
-    };
-    let logged = position("write of the record", 0, &|call| call.contains(MARK));
-    let synchronized = position("fdatasync after it", logged, &|call| {
-        call.starts_with("fdatasync(") && call.ends_with("= 0")
-    });
-    let is_reply = |call: &str| {
-        let sends = ["write(", "writev(", "sendto(", "sendmsg("];
-        sends.iter().any(|name| call.starts_with(name)) && call.contains("/marked")
-    };
-    let replied = position("reply", 0, &|call| is_reply(call) && !call.contains(MARK));
-    assert!(logged < synchronized && synchronized < replied, "{}", calls.join("\n"));
+    for directories in ["dataDir=@/new/data\n", "dataDir=@/data\ndataLogDir=@/new/log\n"] {
+        let directory = Directory::new();
+        let disk = directory.canonicalize().unwrap();
+        check_replies(&disk, &trace_writes(&directories.replace('@', disk.to_str().unwrap())));
+    }
 }
