@@ -5,6 +5,8 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::time::Duration;
 
+use nix::errno::Errno;
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode};
@@ -64,6 +66,7 @@ macro_rules! on_all {
 
 on_all![
     changes_hit_what_a_name_is_now: "rw",
+    renames_with_noreplace_never_replace: "rw",
     creations_succeed_in_a_directory_that_was_just_renamed: "rw",
     a_lost_lock_neither_writes_nor_removes_the_next: "rw",
     descriptors_write_to_their_own_file_or_nowhere: "rw",
@@ -145,6 +148,16 @@ fn changes_hit_what_a_name_is_now(hosts: &Hosts) {
         let modes = || hosts.on_a("cd row; stat -c '%n %a' *").trim().replace('\n', " ");
         wait_until(&format!("{on_a}, then {on_b}: {expected}"), LIMIT, || modes() == expected);
     }
+}
+
+/// B takes the target for absent, so its kernel passes the call on, and the mount must refuse it.
+fn renames_with_noreplace_never_replace(hosts: &Hosts) {
+    hosts.on_b("echo one > a; sync -d .; ls -l; cat a; ! test -e b");
+    hosts.unnoticed(|| hosts.on_a("echo two > b"));
+    let [from, to] = ["a", "b"].map(|name| hosts.b.join(name));
+    let renamed = renameat2(AT_FDCWD, &from, AT_FDCWD, &to, RenameFlags::RENAME_NOREPLACE);
+    assert_eq!(renamed, Err(Errno::EEXIST));
+    assert_eq!(hosts.on_a("cat a b"), "one\ntwo\n");
 }
 
 /// The kernel would not repeat these calls after `ESTALE` for the lookup of their name.

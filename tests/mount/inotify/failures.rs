@@ -1,5 +1,6 @@
 //! Processes that are killed, and servers that fail, during changes.
 
+use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -91,14 +92,18 @@ fn the_directory_below_the_mount_is_never_changed(mounts: &mut TwoMounts) {
     let watching = Inotifywait::of(&mounts.here);
     mounts.there.sh("touch precious; mkdir directory").ok();
     watching.wait_for("CREATE,ISDIR directory");
-    // The open file keeps the detached mount alive.
-    let _open = std::fs::File::open(underneath.join("precious")).expect("a file of the mount");
+    // The open root keeps the detached mount alive.
+    let root = std::fs::File::open(&underneath).expect("the root of the mount");
+    let detached = format!("/proc/{}/fd/{}", std::process::id(), root.as_raw_fd());
     let lazily = format!("umount -l {}", underneath.display());
     Shell::new(Path::new("/")).sh(&lazily).ok();
     std::fs::write(underneath.join("precious"), "data").expect("a file underneath");
     std::fs::create_dir(underneath.join("directory")).expect("a directory underneath");
     mounts.there.sh("rm precious; rmdir directory; touch new").ok();
-    mounts.there.sh("for n in $(seq 1 50); do : > f$n; done").ok();
+    let stats = format!("sync -d {detached}/. && cat {detached}/@status/stats");
+    wait_until("the changes are replayed", LIMIT, || {
+        Shell::new(Path::new("/")).sh(&stats).ok().contains("queued_changes 0\n")
+    });
     let names = Shell::new(&underneath).sh("ls; cat precious").ok();
     assert_eq!(names, "directory\nprecious\ndata");
     std::fs::remove_file(underneath.join("precious")).expect("it is still there");

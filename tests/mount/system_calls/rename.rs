@@ -67,7 +67,8 @@ fn mv_copies_an_ephemeral_znode_of_another_session(world: &World) {
     assert!(client.stat("/theirs").is_some());
 }
 
-fn renames_with_noreplace_never_replace(world: &World) {
+/// The kernel refuses this itself. `cache/lagging.rs` has a target that it does not know yet.
+fn mv_no_clobber_keeps_a_known_target(world: &World) {
     world.sh("echo one > a; echo two > b").ok();
     let ran = world.sh("mv --no-clobber a b");
     // GNU coreutils 9.4 reports the skip as a failure.
@@ -87,6 +88,6 @@ on_every_backend![
     a_rename_over_another_file_type_is_rejected,
     mv_copies_a_subtree_too_large_for_one_transaction,
     mv_copies_an_ephemeral_znode_of_another_session,
-    renames_with_noreplace_never_replace,
+    mv_no_clobber_keeps_a_known_target,
     open_files_remain_valid_after_a_rename,
 ];

@@ -350,13 +350,23 @@ fn a_non_member_with_a_newer_configuration_is_disconnected() {
 }
 
 #[test]
-fn only_synchronized_replicas_can_become_voters() {
+fn a_new_voter_counts_only_once_it_is_synchronized() {
     let mut leader = leader();
     leader.learner_connects(4);
     leader.packet(4, Packet::ObserverInfo(learner_info(1)));
+    let last = leader.zab.committed();
+    leader.packet(4, Packet::AckEpoch(AckEpoch::forged(Epoch(2), last)));
+    // The request processor checks a `reconfig` against this list.
     assert_eq!(leader.zab.synced()[..], [server(1), server(3)]);
+
     synchronize(&mut leader, 5);
     assert_eq!(leader.zab.synced()[..], [server(1), server(3), server(5)]);
+    leader.step_and_sync(Event::Propose(vec![reconfiguration(2, 1, &[3, 4, 5], &[1])]));
+    acknowledge(&mut leader, 1, 1);
+    acknowledge(&mut leader, 4, 1);
+    assert_eq!(committed(&leader), last, "replica 4 has not acknowledged NEWLEADER");
+    acknowledge(&mut leader, 5, 1);
+    assert_eq!(committed(&leader), zxid(2, 1));
 }
 
 /// Two leaders may count the promise of a replica that does not know yet that it is a voter.
