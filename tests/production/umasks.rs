@@ -70,6 +70,24 @@ fn watchers_get_an_event_when_a_znode_becomes_readable() {
 }
 
 #[test]
+fn watchers_that_gain_access_together_each_get_only_their_own_event() {
+    let mut production = Production::start();
+    let web1 = production.host("web1").mount(&[]);
+    // Two of them share a replica.
+    let mut readers = [(); 4].map(|()| production.client_of("reader"));
+    for reader in &mut readers {
+        let exists = Request::Exists { path: "/conf", watch: true };
+        assert_eq!(reader.call(&exists).unwrap_err(), ErrorCode::NoNode);
+    }
+    web1.sh("(umask 077; echo new > conf); chmod 644 conf").ok();
+    settle(&production.address());
+    for reader in &mut readers {
+        reader.get("/conf").unwrap();
+        assert_eq!(reader.events_so_far(), [(EventType::NodeCreated, "/conf".into())]);
+    }
+}
+
+#[test]
 fn a_watch_that_is_set_again_during_a_replacement_gets_the_new_file() {
     let mut production = Production::start();
     let web1 = production.host("web1").mount(&[]);

@@ -200,6 +200,19 @@ fn reports_renew_a_session_until_it_expires_which_ends_its_lease_at_once() {
 }
 
 #[test]
+fn a_sync_confirms_no_session_whose_end_is_proposed() {
+    let mut core = Core::new();
+    // IDs of server 0 at time 0 are too small for tokens.
+    core.replica.session_ids = SessionIdAllocator::new(zab::ServerId(1), 0);
+    let connection = core.connect();
+    let token = connection.outbox().session_id.0.cast_unsigned();
+    assert!(core.replica.renew_for_sync(token));
+    assert!(!core.replica.renew_for_sync(token + 1), "an unknown session");
+    core.write(&connection, 1, &Request::CloseSession);
+    assert!(!core.replica.renew_for_sync(token));
+}
+
+#[test]
 fn a_read_between_two_writes_is_answered_in_order() {
     let mut core = Core::new();
     let connection = core.connect();

@@ -384,6 +384,36 @@ fn parts_of_a_message_are_a_sign_of_life() {
 }
 
 #[test]
+fn a_snapshot_may_take_longer_than_init_limit_while_its_parts_arrive() {
+    let mut follower = Replica::with_history(1, 3, 0);
+    follower.follow(3);
+    follower.packet_and_sync(9, Packet::LeaderInfo { epoch: Epoch(2), counts: true });
+    for _ in 0..5 {
+        assert_eq!(looked(&follower.pass(9 * TICK_MS)), None);
+        follower.step(Event::Progress(PeerConnectionId(9)));
+    }
+    let effects = follower.pass(10 * TICK_MS);
+    assert_eq!(looked(&effects), Some("synchronization took longer than initLimit"));
+}
+
+#[test]
+fn progress_changes_no_deadline_before_or_after_the_synchronization() {
+    let mut follower = Replica::with_history(1, 3, 0);
+    follower.follow(3);
+    let deadline = follower.zab.deadline();
+    follower.pass(1);
+    follower.step(Event::Progress(PeerConnectionId(9)));
+    assert_eq!(follower.zab.deadline(), deadline);
+
+    let mut follower = Replica::serving_follower(1);
+    follower.step(Event::Progress(PeerConnectionId(9)));
+    for sequence in 1..=20 {
+        assert_eq!(looked(&follower.pass(TICK_MS)), None);
+        follower.packet(9, ping(sequence, None));
+    }
+}
+
+#[test]
 fn a_follower_reports_by_itself_while_pings_wait_after_proposals() {
     let [_, (mut follower, ..)] = pair();
     follower.pass(200);
