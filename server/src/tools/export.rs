@@ -15,7 +15,7 @@ use crate::persistence::disk::file::{create_data_dir, sync_with_ancestors};
 use crate::persistence::snapshot::snapshot_name;
 use crate::tools::backup::consistent_state;
 use crate::tools::data_dir::location::Location;
-use crate::tools::data_dir::state::give_to_owner_of;
+use crate::tools::data_dir::state::{give_to_owner_of, write_my_id};
 use crate::tools::data_dir::survey::TreeSize;
 use crate::tools::error::ToolError;
 use crate::tools::report::say;
@@ -91,11 +91,7 @@ fn write(tree: &DataTree, epoch: Epoch, id: u64, target: &Path) -> Result<(), To
             existing.display()
         )));
     }
-    let my_id = target.join("myid");
-    if id != 0 && !my_id.exists() {
-        write_synced(&my_id, &format!("{id}\n")).map_err(failed)?;
-        give_to_owner_of(target, &my_id)?;
-    }
+    write_my_id(target, id)?;
     let staging = target.join(format!("{APACHE_DIRECTORY_NAME}.new-{}", std::process::id()));
     let written = fill(tree, epoch, id, &staging)
         .map_err(failed)
@@ -119,13 +115,10 @@ fn fill(tree: &DataTree, epoch: Epoch, id: u64, directory: &Path) -> io::Result<
     out.into_inner()?.sync_all()?;
     if id != 0 {
         for name in ["acceptedEpoch", "currentEpoch"] {
-            write_synced(&directory.join(name), &epoch.0.to_string())?;
+            let path = directory.join(name);
+            fs::write(&path, epoch.0.to_string())?;
+            File::open(&path)?.sync_all()?;
         }
     }
     File::open(directory)?.sync_all()
-}
-
-fn write_synced(path: &Path, text: &str) -> io::Result<()> {
-    fs::write(path, text)?;
-    File::open(path)?.sync_all()
 }

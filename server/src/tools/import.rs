@@ -3,7 +3,7 @@
 //! The ID of the new ensemble follows from its contents. So members that are imported with the same
 //! state form one ensemble, and members with different states reject each other.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use sha2::{Digest, Sha256};
@@ -16,7 +16,7 @@ use super::zookeeper::directory::ServerFiles;
 use super::zookeeper::state::{self, RebuiltState};
 use crate::persistence::{EnsembleId, ReplicaIdentity};
 use crate::tools::data_dir::location::Location;
-use crate::tools::data_dir::state::{NewDirectory, give_to_owner_of, install};
+use crate::tools::data_dir::state::{NewDirectory, install, write_my_id};
 use crate::tools::data_dir::survey::TreeSize;
 use crate::tools::error::ToolError;
 use crate::tools::report::say;
@@ -129,16 +129,4 @@ fn ensemble_id(tree: &DataTree) -> EnsembleId {
     let mut id = [0; 16];
     id.copy_from_slice(&hash.finalize()[..16]);
     EnsembleId(id)
-}
-
-/// Writes the file `myid` of a member unless it exists.
-fn write_my_id(data_dir: &Path, replica_id: u64) -> Result<(), ToolError> {
-    let path = data_dir.join("myid");
-    if replica_id == 0 || path.exists() {
-        return Ok(());
-    }
-    std::fs::write(&path, format!("{replica_id}\n")).map_err(|error| {
-        ToolError::DataDirectory(format!("cannot write {}: {error}", path.display()))
-    })?;
-    give_to_owner_of(data_dir, &path)
 }

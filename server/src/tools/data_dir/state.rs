@@ -211,6 +211,22 @@ fn exchange(one: &Path, other: &Path) -> io::Result<()> {
     Ok(renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE)?)
 }
 
+/// Writes the file `myid` of a member durably, unless it exists.
+pub(crate) fn write_my_id(data_dir: &Path, replica_id: u64) -> Result<(), ToolError> {
+    let path = data_dir.join("myid");
+    if replica_id == 0 || path.exists() {
+        return Ok(());
+    }
+
+    let failed = |error: io::Error| {
+        ToolError::DataDirectory(format!("cannot write {}: {error}", path.display()))
+    };
+    std::fs::write(&path, format!("{replica_id}\n")).map_err(failed)?;
+    give_to_owner_of(data_dir, &path)?;
+    std::fs::File::open(&path).and_then(|file| file.sync_all()).map_err(failed)?;
+    std::fs::File::open(data_dir).and_then(|directory| directory.sync_all()).map_err(failed)
+}
+
 /// Gives `path` to the owner of `like` when running as root, since the replica may run as another
 /// user.
 pub(crate) fn give_to_owner_of(like: &Path, path: &Path) -> Result<(), ToolError> {
