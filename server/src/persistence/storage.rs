@@ -301,6 +301,7 @@ fn remove_temporary_files(disk: &dyn Disk) -> Result<(), DiskError> {
         }
     }
     // The previous process may have ended between a rename and its sync.
+    // The sync in `EpochFiles::make_durable` covers this one.
     disk.sync_dir()
 }
 
@@ -321,6 +322,8 @@ fn remove_previous_ensemble(data: &dyn Disk, log_disk: &dyn Disk) -> Result<(), 
                 disk.remove(&name)?;
             }
         }
+        // Covered by the sync in `EpochFiles::make_durable`, and for a separate log by that in
+        // `location::record`.
         disk.sync_dir()?;
     }
     Ok(())

@@ -93,6 +93,7 @@ impl EpochFiles {
                 self.replace(name, flags, epoch)?;
             }
         }
+        // At a start, the sync in `remove_temporary_files` covers these names too.
         Ok(self.disk.sync_dir()?)
     }
 

@@ -66,6 +66,7 @@ impl FoundLog {
         if tail.garbage > 0 {
             // Later records must never follow the rest of a torn batch (ClickHouse #75197).
             file.set_length(tail.end)?;
+            // The sync in `make_durable` covers this one.
             file.sync_data()?;
             allocated = tail.end;
             warn!(
@@ -147,6 +148,7 @@ fn remove_obsolete(disk: &dyn Disk, obsolete: &[String]) -> Result<(), LogError>
         disk.remove(name)?;
     }
     if !obsolete.is_empty() {
+        // Covered by the sync in `FoundLog::open`, or by that of the first new segment.
         disk.sync_dir()?;
     }
     Ok(())
@@ -172,6 +174,7 @@ fn remove_headless(
         }
         info!(path = %disk.path_of(&name).display(), "removed incomplete log file");
         disk.remove(&name)?;
+        // Covered by the sync in `FoundLog::open`, or by that of the first new segment.
         disk.sync_dir()?;
     }
     Ok(())
@@ -195,6 +198,7 @@ fn remove_empty(disk: &dyn Disk, found: &mut Vec<Candidate>, salt: Salt) -> Resu
             return Err(damaged(disk, &segment.name, 0, reason));
         }
         disk.remove(&segment.name)?;
+        // Covered by the sync in `FoundLog::open`.
         disk.sync_dir()?;
         found.remove(position);
     }

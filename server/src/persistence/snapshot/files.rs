@@ -152,6 +152,7 @@ impl SnapshotFiles {
     /// Renames a damaged snapshot to `snapshot.….damaged`.
     pub(crate) fn move_away(&self, info: &SnapshotInfo) -> Result<(), SnapshotError> {
         self.disk.rename(&info.name, &format!("{}.damaged", info.name))?;
+        // Covered by the sync in `EpochFiles::make_durable`, the next step of a start.
         self.disk.sync_dir()?;
         Ok(())
     }

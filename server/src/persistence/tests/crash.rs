@@ -1,5 +1,8 @@
 //! Power failures between any two disk operations: acknowledged data survives, other transactions
 //! survive completely or not at all, and the replica starts.
+//!
+//! Deleting a sync must fail a test here or in `tests/server/crash`, unless its comment names the
+//! sync that covers it.
 
 use proptest::prelude::*;
 

@@ -139,6 +139,7 @@ impl SnapshotWriter {
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
         if self.written - self.synced >= SYNC_INTERVAL_LENGTH {
+            // Only spreads the work: the sync in `finish` covers this one.
             file.sync_data()?;
             self.synced = self.written;
         }
