@@ -286,6 +286,7 @@ impl RequestProcessor {
             OpCode::Check | OpCode::DeleteContainer => return Err(ErrorCode::Unimplemented),
             _ => {}
         }
+
         self.expansion_left = EXPANSION_LENGTH_MAX;
         let decoded = Request::decode(request.op_code, &mut decoder);
         match decoded.map_err(|_| ErrorCode::MarshallingError)? {
@@ -323,6 +324,7 @@ impl RequestProcessor {
         let mut changes = Vec::with_capacity(count);
         self.outstanding.begin();
         self.size.begin();
+
         let mut counter_min = 0;
         for operation in operations {
             let context =
@@ -347,11 +349,13 @@ impl RequestProcessor {
                 }
             }
         }
+
         if !self.size.admit(context, &self.outstanding, &changes) {
             self.outstanding.roll_back();
             let index = changes.iter().rposition(|change| size::written_path(change).is_some());
             return Ok(multi_error(count, index.unwrap_or(0), ErrorCode::QuotaExceeded));
         }
+
         self.outstanding.commit();
         Ok(TxnBody::Multi(changes))
     }

@@ -138,11 +138,13 @@ impl Zab {
         self.state.now = self.state.now.max(now_ms);
         std::mem::swap(&mut self.state.effects, effects);
         self.state.disconnect_reasons.clear();
+
         let served = self.state.serving;
         let next = self.on_event(event);
         self.state.vouched = None;
         self.follow_up(next);
         self.leave_if_behind();
+
         let since = self.disk_silent_since.unwrap_or(self.state.now);
         self.disk_silent_since = self.state.disk.is_busy().then_some(since);
         if self.state.serving && !served {
@@ -365,6 +367,7 @@ impl Zab {
             }
             return Next::Stay;
         }
+
         if matches!(self.role, Role::Looking) && notification.data_state.initialized {
             // A replica without data may belong to another ensemble.
             if self.state.learn_configuration(&notification.configuration)
@@ -374,6 +377,7 @@ impl Zab {
                 return Next::Appointed(leader);
             }
         }
+
         let decided = self.election.on_notification(&mut self.state, from, notification);
         match &mut self.role {
             Role::Looking => appointed(decided),

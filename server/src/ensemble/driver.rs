@@ -200,6 +200,8 @@ impl Driver {
         for event in events.drain(..) {
             self.on_event(event)?;
         }
+
+        // Timeouts come after the events, which may hold the answers that they wait for.
         if self.disk.has_synced() {
             // An operation with several syncs may take longer than `syncLimit` on a disk that works.
             self.step(zab::Event::Durable(DiskTicket::default()))?;
@@ -211,11 +213,15 @@ impl Driver {
         if !self.zab.is_serving() && election_ms > self.shared.config.limits.hold_ms {
             self.replica.disconnect_held_clients("the disk is too slow for quorum.holdClients");
         }
+
         self.replica.tick(self.now, &mut self.effects);
         self.retired |= self.stop_by_ms.is_some_and(|by| by <= self.now.monotonic_ms);
         self.check_full_disk()?;
         self.maintain_leases()?;
+
+        // Only now are the prepared transactions proposed, all in one batch.
         self.execute_effects()?;
+
         if let Some(backend) = self.disk.backend() {
             let runs_ahead = self.zab.delivered() > self.zab.durable();
             backend.log().set_backlog(runs_ahead || !self.zab.is_serving());
@@ -613,6 +619,7 @@ impl Driver {
             zab::Event::Shutdown | zab::Event::TransferLeader(_) => self.propose()?,
             _ => {}
         }
+
         let mut effects = std::mem::take(&mut self.zab_effects);
         self.zab.step(self.running.now_ms(), event, &mut effects);
         for effect in effects.drain(..) {
@@ -620,6 +627,7 @@ impl Driver {
             self.execute(effect)?;
         }
         self.zab_effects = effects;
+
         if !self.zab.keeps_clients() {
             self.replica.disconnect_held_clients("needs a snapshot, or has left the ensemble");
         }
@@ -659,6 +667,7 @@ impl Driver {
                 self.step(event)?;
             }
         }
+
         self.io.flush();
         let metrics = &self.shared.metrics;
         let sends = self.effects.wake.len() <= DIRECT_SENDS_MAX && metrics.outstanding() == 0;
@@ -668,6 +677,7 @@ impl Driver {
                 false => connection.wake(),
             }
         }
+
         if std::mem::take(&mut self.effects.take_snapshot)
             && let Some(backend) = self.disk.backend()
         {

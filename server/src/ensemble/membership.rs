@@ -81,6 +81,7 @@ pub(super) fn recover(
         }
         return Ok(RecoveredMembership { committed: lines, proposed: None });
     }
+
     let mut found = vec![lines.clone()];
     if let Some(identity) = storage.identity() {
         // Version 0 contains former server lines; use the current ones.
@@ -92,6 +93,9 @@ pub(super) fn recover(
         found.extend(saved);
     }
     found.extend(read_from_tree(tree));
+
+    // Only one reconfiguration is in flight at a time, so all but the last in the log are
+    // committed.
     let mut logged = Vec::new();
     storage.replay_after(delivered, |_, payload| {
         logged.extend(
@@ -101,9 +105,11 @@ pub(super) fn recover(
     })?;
     let last = logged.pop();
     found.append(&mut logged);
+
     // Only version 0 can occur twice; `max_by_key` returns the last.
     let committed = found.into_iter().max_by_key(|one| one.version).unwrap_or_default();
     let proposed = last.filter(|last| last.version > committed.version);
+
     if committed.version > Zxid::ZERO && committed.description() != lines.description() {
         info!(
             members = %one_line(&committed), version = %committed.version,

@@ -125,6 +125,9 @@ pub fn recover(
             "no data: starting with an empty tree (if this is unexpected, check the mount)"
         );
     }
+
+    // The log after the snapshot may end with uncommitted transactions, so Zab delivers it once a
+    // leader has decided.
     let hash_seed = environment.random_number()?;
     let (delivered, mut tree) = restore_tree(&storage, hash_seed)?;
     // Reads without a quorum and the list of revoked keys need the tree before an election.
@@ -133,10 +136,12 @@ pub fn recover(
         true if !incomplete => apply_committed(&storage, delivered, &mut tree)?,
         _ => (delivered, false),
     };
+
     // Use the tree: transactions just applied may have changed the members and are not delivered
     // again.
     let membership = membership::recover(config, &disks, &storage, &tree, delivered)?;
     set_config_znode(&membership.committed, &mut tree);
+
     let mut key = None;
     if let Some(identity) = storage.identity() {
         key = recovery::read_password_key(&disks, identity.ensemble_id)?;
@@ -146,6 +151,7 @@ pub fn recover(
         config.remove_initialize_file();
     }
     storage.check_epochs()?;
+
     let last_logged = storage.last_zxid();
     info!(
         znodes = tree.node_count(),
@@ -236,11 +242,13 @@ pub(crate) async fn start(
         }
         None => None,
     };
+
     let connections = ports.as_ref().map(|ports| ports.port.tasks()).unwrap_or_default();
     let last_turn = LastTurn::default();
     if let Some(ports) = &ports {
         start_heartbeat(shared, ports, last_turn.clone())?;
     }
+
     let io = Arc::new(SystemIo { ports, runtime: Handle::current() });
     let driver = assemble(shared, recovered, environment, io)?;
     let running = Core::new(Arc::clone(shared), driver, last_turn).run(connections);
@@ -279,6 +287,7 @@ pub fn assemble(
     let RecoveredMember { database, storage, key, zab, membership, disks, tree_is_consistent } =
         recovered;
     let own = own_member(config, &membership)?;
+
     let clock = &environment.clock;
     let now = Now {
         monotonic_ms: clock.monotonic_ms(),
@@ -301,6 +310,7 @@ pub fn assemble(
         imported_sessions: ensemble_id.and_then(|id| IMPORTED_SESSIONS.read(&*disks.data, id)),
         audit: shared.audit.clone(),
     };
+
     let workers: Arc<dyn Workers> = io.clone();
     let disk = MemberDisk::new(Arc::clone(shared), workers, disks, storage, key);
     let identity = ZabIdentity {
@@ -308,6 +318,7 @@ pub fn assemble(
         ensemble: membership.committed.clone(),
         seed: environment.random_number()?,
     };
+
     let driver_parts = DriverParts {
         shared: Arc::clone(shared),
         environment: environment.clone(),

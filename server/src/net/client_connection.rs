@@ -317,6 +317,7 @@ impl ClientConnection {
         if !self.connection.outbox().takes_requests() {
             return Ok(true);
         }
+
         let limit = self.shared.config.frame_length_max;
         self.received_us = self.shared.clock.monotonic_us();
         let available = self.input.len();
@@ -329,6 +330,7 @@ impl ClientConnection {
                 false => self.batch.push_back((header, frame)),
             }
         }
+
         if !self.batch.is_empty() {
             self.connection.last_heard.set(self.received_us / 1000);
             self.note_received(self.batch.len(), available - self.input.len());
@@ -336,6 +338,7 @@ impl ClientConnection {
             // On a slow link, the client's pings wait after a long request.
             self.connection.last_heard.set(self.received_us / 1000);
         }
+
         self.incomplete_length = if self.batch.len() < BATCH_MAX { self.input.len() } else { 0 };
         if self.input.is_empty() && self.input.capacity() > IDLE_INPUT_MAX {
             self.input = BytesMut::new();
@@ -346,6 +349,7 @@ impl ClientConnection {
     /// Answers or queues the requests of the batch while there is space.
     fn process_batch(&mut self) {
         self.process_logins();
+
         let shared = Arc::clone(&self.shared);
         let connection = Arc::clone(&self.connection);
         let mut writes = Vec::new();
@@ -359,6 +363,7 @@ impl ClientConnection {
             if outbox.pending.is_empty() {
                 self.overdue_at_ms = now_ms + pings::PENDING_MS;
             }
+
             while work < WORK_MAX && outbox.takes_requests() {
                 let next = self.batch.pop_front_if(|(header, _)| !Login::handles(header.op_code));
                 let Some((header, body)) = next else { break };
@@ -370,9 +375,11 @@ impl ClientConnection {
                     identities: self.login.identities(),
                     received_us: self.received_us,
                 };
+
                 let length = request.body.len();
                 let session_id = outbox.session_id;
                 work += local_request::lock_cost(&tree, session_id, &request);
+
                 if !self.login.admits(&connection, &request, &mut outbox) {
                     break;
                 } else if let Some(op_code) = needs_core(request.op_code, outbox.read_only) {
@@ -408,6 +415,8 @@ impl ClientConnection {
             }
             self.take_output(&mut outbox);
         }
+
+        // After the locks are released: an idle core runs on this thread, and takes them itself.
         self.note_reads(answered);
         if !writes.is_empty() {
             submit(&shared, connection, writes);

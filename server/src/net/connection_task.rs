@@ -75,7 +75,9 @@ pub(super) async fn serve(
         memory: None,
         full_since: None,
     };
+
     let ending = task.run().await;
+
     let connection = &task.client.connection;
     if matches!(ending, Err(CloseReason::SlowClient(_))) {
         connection.limits().reached(Limit::Readers);
@@ -87,6 +89,7 @@ pub(super) async fn serve(
     }
     drop(registered);
     log_ending(&task.client, &ending);
+
     if matches!(ending, Ok(()) | Err(CloseReason::ByReplica | CloseReason::Tls(_))) {
         // Otherwise its buffer would be a part of each connection's task.
         let mut lingering = Box::pin(linger(task.stream));

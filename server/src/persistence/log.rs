@@ -414,6 +414,7 @@ impl TxnLog {
             let exists = io::ErrorKind::AlreadyExists.into();
             return Err(DiskError::new(DiskOperation::Create, disk.path_of(&name), exists).into());
         }
+
         let create = || {
             if !is_prepared || !disk.exists(NEXT_SEGMENT_NAME)? {
                 let header = self.header_after(segment.previous);
@@ -428,6 +429,7 @@ impl TxnLog {
             let _ = next_segment::discard(disk);
             unwritten(error, disk, needed)
         })?;
+
         // Reopened, so that errors show the final name.
         let file = disk.open(&name).or_else(|error| {
             // A truncation would miss a segment that is not in the index.
@@ -458,6 +460,7 @@ impl TxnLog {
         let length = self.pending.len();
         self.salt.seal(&mut self.pending, active.end);
         let end = active.end + length as u64;
+
         // Another batch of this length would end after the zeros, and gain nothing from them.
         let is_long = length as u64 >= self.options.zero_ahead;
         if !is_long && end > active.zeroed {
@@ -465,6 +468,7 @@ impl TxnLog {
             self.pending.resize(length + (zeroed - end) as usize, 0);
             active.zeroed = zeroed;
         }
+
         let written = active.file.write_at(active.end, &self.pending);
         self.pending.truncate(length);
         match written {
@@ -487,10 +491,12 @@ impl TxnLog {
             }
             Err(error) => return Err(error.into()),
         }
+
         active.end = end;
         active.has_records = true;
         let factor = if self.is_stretched { BACKLOG_SEGMENT_FACTOR } else { 1 };
         active.is_ending |= end >= self.options.preallocate.saturating_mul(factor);
+
         self.sync_batch(new.is_some())?;
         self.index.with(|index| {
             index.segments.extend(new);
@@ -506,6 +512,7 @@ impl TxnLog {
         let (disk, force_sync) = (&*self.disk, self.options.force_sync);
         let Some(active) = &mut self.active else { return Ok(()) };
         let (mut named, mut synced, mut prepared) = (Ok(()), Ok(()), None);
+
         let mut sync_data = || synced = active.file.sync_data();
         let mut sync = || match (force_sync, is_new) {
             (true, true) => disk.overlap(&mut || named = disk.sync_dir(), &mut sync_data),
@@ -518,6 +525,7 @@ impl TxnLog {
             false => sync(),
         }
         synced.and(named)?;
+
         match prepared {
             Some(Ok(())) => self.prepared = Some(header),
             // This batch is durable. The next one retries, and reports the full disk.

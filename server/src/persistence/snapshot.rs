@@ -135,6 +135,7 @@ impl SnapshotReader {
             offset,
             reason: reason.to_owned(),
         };
+
         let mut head = [0; HEADER_LENGTH];
         let mut trailer = [0; TRAILER_LENGTH];
         if length < (HEADER_LENGTH + TRAILER_LENGTH) as u64 {
@@ -146,6 +147,7 @@ impl SnapshotReader {
         {
             return Err(damaged(length, "the file is too short"));
         }
+
         let header = match FileHeader::decode(FileKind::Snapshot, Some(ensemble_id), &head) {
             Ok(header) => header,
             Err(error) => {
@@ -161,6 +163,7 @@ impl SnapshotReader {
         {
             return Err(damaged(trailer_offset, "invalid trailer"));
         }
+
         Ok(SnapshotReader {
             info: SnapshotInfo {
                 name: name.to_owned(),

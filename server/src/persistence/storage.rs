@@ -185,6 +185,7 @@ impl Storage {
             return Ok(None);
         };
         let base = log.base();
+
         for info in snapshots.list()? {
             if info.zxid < base {
                 break;
@@ -205,6 +206,7 @@ impl Storage {
                 ),
             }
         }
+
         if base == Zxid::ZERO && snapshots.generation() == 0 {
             return Ok(None);
         }
@@ -265,6 +267,8 @@ impl Storage {
             zero_ahead: self.options.zero_ahead,
             force_sync: self.options.force_sync,
         };
+
+        // The epochs come before the log, whose damage may cost this member its vote.
         let mut epochs = EpochFiles::open(self.data.clone(), ensemble_id)?;
         epochs.make_durable()?;
         let mut log = TxnLog::open_with(self.log_disk.clone(), options, |damage| {
@@ -277,10 +281,12 @@ impl Storage {
             // Durably, before the only trace of the transaction is removed.
             epochs.distrust().map_err(StorageError::from)
         })?;
+
         snapshots.begin_generation(generation)?;
         check_consistency(&snapshots, &mut log, generation, self.options.force_sync)?;
         let reader = log.reader();
         snapshots.attach_log(reader.clone());
+
         match location::record(&*self.data, &*self.log_disk, ensemble_id) {
             // The replica can still serve reads, and the next start retries.
             Err(StorageError::Disk(error)) if error.is_full_before_change() => {
@@ -288,6 +294,7 @@ impl Storage {
             }
             recorded => recorded?,
         }
+
         self.parts = Some(StorageParts { identity, log, reader, snapshots, epochs });
         Ok(())
     }
@@ -344,6 +351,7 @@ fn find_identity(
         }
         return Ok(Some(identity));
     }
+
     for disk in [data, log_disk] {
         let is_data = |name: &String| {
             name == LOG_IDENTITY_NAME
@@ -355,6 +363,7 @@ fn find_identity(
             return Err(StorageError::IdentityMissing { data, path, file });
         }
     }
+
     let Some(ensemble_id) = options.new_ensemble else { return Ok(None) };
     let identity = ReplicaIdentity { ensemble_id, replica_id: options.replica_id };
     identity.write(data)?;
@@ -397,6 +406,7 @@ fn check_consistency(
             log.start_after(newest.zxid);
             return Ok(());
         }
+
         if found.iter().any(|info| info.newest > log.last_zxid()) {
             if force_sync {
                 return Err(StorageError::LogMissing {
@@ -416,6 +426,7 @@ fn check_consistency(
             return Ok(());
         }
     }
+
     // After an installation or a restore, a damaged snapshot may be the only trace of the data.
     let damaged = if found.is_empty() && log.is_empty() { snapshots.newest_name()? } else { None };
     let is_complete = generation == 0 && base == Zxid::ZERO && damaged.is_none();

@@ -35,6 +35,8 @@ impl Replica {
         let database = Arc::clone(&self.database);
         let mut rest = delivered.iter().peekable();
         let mut audience = Recipients::default();
+
+        // In slices, between which readers get the lock.
         while rest.peek().is_some() {
             let mut tree = database.tree.write();
             let mut watches = database.watches.lock();
@@ -52,6 +54,7 @@ impl Replica {
             RwLockWriteGuard::unlock_fair(tree);
         }
         database.fan_out.add(audience.fan_out);
+
         if let Some(last) = delivered.last() {
             self.processor.applied(last.zxid);
             if self.makes_transactions() {
@@ -59,6 +62,7 @@ impl Replica {
             }
             self.write_times.note(last.zxid);
         }
+
         self.readers = Default::default();
         delivered.clear();
         self.delivered = delivered;
@@ -75,9 +79,13 @@ impl Replica {
         let view = &mut LockedDatabase { tree, watches };
         self.apply_move(txn);
         let waiting = self.take_submitted(txn);
+
+        // Reads that the client has sent before this write must not see it.
         if let Some(WaitingClient::ForTxn(origin)) = &waiting {
             self.answer_reads_before(view, &origin.connection);
         }
+
+        // Watch events enter the outboxes here, before any reply that shows the change.
         self.digests.before_applying(tree, txn);
         let applied = self.apply_and_notify(tree, watches, txn, audience, effects);
         let age_ms = self.now.wall_ms.saturating_sub(txn.time_ms).max(0) as u64;
@@ -85,6 +93,7 @@ impl Replica {
             self.metrics.propagation.add(age_ms * 1000, 1);
         }
         self.audit(txn, &applied);
+
         let view = &mut LockedDatabase { tree, watches };
         match waiting {
             // ZOOKEEPER-710
@@ -113,6 +122,7 @@ impl Replica {
             }
             None => {}
         }
+
         match &txn.body {
             TxnBody::CreateSession { timeout_ms } => {
                 self.local.remove(txn.session_id);
@@ -124,6 +134,8 @@ impl Replica {
             TxnBody::CloseSession { .. } => self.session_closed(txn.session_id, effects),
             _ => {}
         }
+
+        // Requests without a transaction, such as a `sync`, may have waited for this one.
         if txn.origin.server == self.config.server_id.byte() {
             let connection = ConnectionId(txn.origin.connection);
             while let Some(turn) = self.take_turn(connection) {
@@ -187,6 +199,7 @@ impl Replica {
         write: impl FnOnce(&mut BytesMut) -> Result<(), ErrorCode>,
     ) {
         self.answer_reads_before(view, &origin.connection);
+
         let now_ms = self.now.monotonic_ms;
         let RawRequest { xid, op_code, received_us, .. } = origin.request.request;
         let latency_us = self.now.monotonic_us.saturating_sub(received_us);
@@ -196,6 +209,7 @@ impl Replica {
         let reads_only = op_code == OpCode::Sync as i32;
         let times = if reads_only { &self.metrics.reads } else { &self.metrics.updates };
         times.add(latency_us, 1);
+
         let connection = &origin.connection;
         let mut outbox = connection.outbox();
         if outbox.phase != Phase::Established {
@@ -209,6 +223,7 @@ impl Replica {
             outbox.release();
             outbox.close();
         }
+
         if outbox.front_is_local() {
             let (tree, watches) = (view.tree, &mut *view.watches);
             let pace = Pace::WhileThereIsRoom;
@@ -217,6 +232,7 @@ impl Replica {
             self.metrics.add_latency(latency_ms, count);
             self.metrics.reads.add(latency_us, count);
         }
+
         if outbox.queue_wake() {
             effects.wake.push(Arc::clone(connection));
         }

@@ -55,6 +55,8 @@ impl Replica {
         if has_roles {
             self.notify_of_access(tree, watches, txn, audience, effects);
         }
+
+        // Standard watches get an event for each change while it is applied.
         let find = |connection: u64| self.by_connection.get(&ConnectionId(connection));
         let readers = &mut self.readers;
         let mut frame = BytesMut::new();
@@ -70,6 +72,7 @@ impl Replica {
                 self.withheld.note(&event, watches, &mut is_unaware);
                 watches.spare(event.path, is_unaware)
             });
+
             watches.raise(&event, &mut |watcher| {
                 let Some(connection) = find(watcher.connection) else {
                     return closed.push(watcher);
@@ -88,12 +91,15 @@ impl Replica {
                     audience.add(connection, &mut outbox, effects);
                 }
             });
+
             spared.into_iter().for_each(|spared| watches.restore(event.path, spared));
             // Their tasks cannot do that before this transaction ends, which may have many events.
             for watcher in closed.drain(..) {
                 watches.remove_watcher(watcher, REMOVED_PER_EVENT_MAX);
             }
         });
+
+        // Filtered watches get the transaction as a whole.
         let follows = txn.origin.server == self.config.server_id.byte() && filter::follows(txn.xid);
         let writer = follows.then(|| find(txn.origin.connection)).flatten();
         let watcher = writer.map(|writer| local_request::watcher(writer));
@@ -110,6 +116,7 @@ impl Replica {
         if let Some(writer) = writer.filter(|_| finished.is_err()) {
             local_request::report_unfiltered(writer, &mut writer.outbox());
         }
+
         applied
     }
 }

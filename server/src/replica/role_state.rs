@@ -288,13 +288,17 @@ impl Replica {
             };
             delivered.push(txn);
         }
+
         self.apply_delivered(delivered, effects);
+
+        // Revalidations have waited for these transactions, which may have closed their sessions.
         let applied = entries.last().map_or(Zxid::ZERO, |entry| entry.zxid);
         let waiting = &mut self.role_state.revalidations;
         while let Some((_, asked)) = waiting.pop_front_if(|(zxid, _)| *zxid <= applied) {
             let valid = self.sessions.is_open(asked.session_id);
             effects.zab.push(asked.answer(valid));
         }
+
         self.end_revoked_sessions(effects);
         self.process_held(effects);
     }
@@ -321,10 +325,12 @@ impl Replica {
             self.metrics.add_outstanding(-(requests.len() as i64));
             return;
         }
+
         let session_id = connection.outbox().session_id;
         let awaits_leader = self.held.contains(connection.id);
         let database = Arc::clone(&self.database);
         let tree = database.tree.read();
+
         for request in requests {
             let role_state = &mut self.role_state;
             if awaits_leader || role_state.submitted.is_held(connection.id) {
@@ -357,6 +363,7 @@ impl Replica {
             }
         }
         drop(tree);
+
         self.answer_turns(connection.id, effects);
     }
 
@@ -500,6 +507,7 @@ impl Replica {
             );
             return;
         };
+
         let pending = PendingRequest {
             session_id: request.session_id,
             xid: request.xid,
@@ -517,10 +525,12 @@ impl Replica {
         {
             return;
         }
+
         let wall_ms = self.now.wall_ms;
         let prepared = self.prepare(|processor| processor.prepare(tree, &pending, wall_ms));
         let Some(mut txn) = prepared else { return };
         self.count_limited(&txn);
+
         if op_code == OpCode::CloseSession {
             self.sessions.set_closing(request.session_id);
         }
@@ -530,6 +540,7 @@ impl Replica {
             let timeout_ms = timeout_ms.max(0) as u64;
             self.sessions.add(request.session_id, timeout_ms, self.now.monotonic_ms);
         }
+
         txn.origin = TxnOrigin { server, connection: request.connection };
         self.propose(txn, effects);
     }

@@ -34,10 +34,12 @@ impl Leader {
             // Prepared during a previous term.
             return Next::Stay;
         }
+
         let (before, last) =
             (state.window.last(), entries.last().map_or(first.zxid, |entry| entry.zxid));
         let consecutive = entries.windows(2).all(|pair| pair[0].zxid.next() == Some(pair[1].zxid));
         assert!(consecutive, "request processor made transactions with a gap after {}", first.zxid);
+
         let entries: Arc<[LogEntry]> = entries.into();
         state.append(entries.clone());
         if state.quorum.is_joint() {
@@ -45,6 +47,7 @@ impl Leader {
         }
         let to = self.connections(|handler| !handler.observer && handler.phase.is_forwarding());
         state.send_all(to, Packet::Proposal { entries });
+
         if last.next().is_none() {
             // ZOOKEEPER-1277. The next leader keeps the proposals.
             return Next::Look("epoch has no zxids left");

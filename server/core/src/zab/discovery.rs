@@ -49,6 +49,7 @@ impl Leader {
             // Only a voter can make the leader step down.
             return Next::Stay;
         }
+
         // A learner with an older configuration may not know yet that it is a voter. One with the
         // same configuration that wants to observe has different server lines.
         let knows = info.configuration == state.quorum.last_seen().version;
@@ -59,6 +60,7 @@ impl Leader {
         }
         self.learners.insert(connection, LearnerHandler::new(state, sid, observer));
         self.disloyal.remove(&sid);
+
         let has_later_promise = info.accepted_epoch > self.epoch && !observer;
         if has_later_promise && self.phase != LeaderPhase::Discovery {
             // A leader whose weight is a quorum chooses its next epoch before any learner connects.
@@ -68,6 +70,7 @@ impl Leader {
         if !observer {
             self.infos.insert(sid, info);
         }
+
         match self.phase {
             LeaderPhase::Discovery => self.try_choose_epoch(state),
             // It promised a later epoch to a leader that failed, so it needs a new epoch. In
@@ -97,12 +100,14 @@ impl Leader {
             // It was elected for data that it has lost. It must not start a new ensemble.
             return Next::Look("lost the history for which it was elected");
         }
+
         let mut highest = Epoch(0);
         for info in voters.iter().filter_map(|id| info(*id)) {
             highest = highest.max(info.accepted_epoch);
         }
         self.genesis = genesis;
         self.epoch = Epoch(highest.0 + 1).max(state.settings.least_epoch);
+
         let ticket = state.promise(self.epoch, state.id);
         self.phase = LeaderPhase::Promising(ticket);
         self.deadline = state.now + state.settings.init_limit_ms();
@@ -141,12 +146,14 @@ impl Leader {
         if handler.phase != HandlerPhase::Promising {
             return self.drop_learner(state, connection, "unexpected ACKEPOCH");
         }
+
         handler.phase = HandlerPhase::Waiting;
         handler.promise_ms = state.now - handler.asked_at;
         handler.current_epoch = ack.current_epoch;
         handler.last_zxid = ack.last_zxid;
         handler.deadline = state.now + state.settings.init_limit_ms();
         let sid = handler.sid;
+
         if handler.observer || !self.collects_promises() {
             return self.start_sync_if_due(state, connection);
         }
@@ -161,6 +168,7 @@ impl Leader {
             // Another candidate chose the same epoch.
             return Next::Look("voter has promised this epoch to another leader");
         }
+
         if self.is_counted(sid) {
             self.promises.insert(sid);
         }
@@ -260,6 +268,7 @@ impl Follower {
         if self.phase != FollowerPhase::Discovery {
             return Next::Look("unexpected LEADERINFO");
         }
+
         self.epoch = epoch;
         self.counts = counts;
         self.deadline = state.now + state.settings.init_limit_ms();
@@ -268,6 +277,7 @@ impl Follower {
             self.phase = FollowerPhase::Promising(ticket);
             return Next::Stay;
         }
+
         // Promises of observers do not count, so an observer may follow any epoch that is not below
         // its current one. A voter must keep its promise.
         let may_follow = !self.counts && epoch >= state.current_epoch;

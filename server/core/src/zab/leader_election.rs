@@ -238,6 +238,7 @@ impl Election {
             self.answer(state, from);
             return None;
         }
+
         let is_acceptable = self.is_acceptable(state, notification.vote);
         if notification.round > self.round {
             self.round = notification.round;
@@ -260,6 +261,7 @@ impl Election {
             // It may have missed the vote of this replica.
             self.answer(state, from);
         }
+
         self.received.insert(from, ReceivedVote::of(notification));
         self.settled.remove(&from);
         self.check(state)
@@ -311,6 +313,7 @@ impl Election {
     ) -> Option<ServerId> {
         let leader = notification.vote.leader;
         self.settled.insert(from, ReceivedVote::of(notification));
+
         if notification.round == self.round {
             self.received.insert(from, ReceivedVote::of(notification));
             // The votes of the quorum may not have arrived here, even if it elected this replica.
@@ -327,6 +330,7 @@ impl Election {
                 return Some(leader);
             }
         }
+
         // Members of one ensemble may differ in zxid and round, so these are not compared. They may
         // also know an older or a newer configuration than this replica.
         let followed = state.quorum.has_quorum_of_any(|id| names(&self.settled, id, leader));
@@ -359,6 +363,7 @@ impl Election {
                     .get(&id)
                     .is_some_and(|heard| agrees(heard) && (heard.data_state.initialized || genesis))
             });
+
         let supports = |heard: &&ReceivedVote| heard.vote.leader == state.id;
         let supporters = self.received.values().filter(supports).count();
         let is_candidate = !agreed && self.vote.leader == state.id;
@@ -367,6 +372,7 @@ impl Election {
             self.decide_at = None;
             return None;
         }
+
         let voters = state.quorum.voters();
         // After a failed election, the vote of an unreachable voter may be on its way through others.
         let has_voted = |id: &ServerId| {
@@ -377,6 +383,7 @@ impl Election {
         if voters.iter().all(has_voted) {
             return Some(self.vote.leader);
         }
+
         let at = state.now + state.settings.finalize_wait_ms;
         self.decide_at = Some(self.decide_at.map_or(at, |earlier| earlier.min(at)));
         None

@@ -50,6 +50,7 @@ impl Leader {
         if !due || handler.phase != HandlerPhase::Waiting {
             return Next::Stay;
         }
+
         let end = if handler.observer { state.committed } else { state.window.last() };
         let learner = handler.last_zxid;
         match decide(state, learner, end) {
@@ -95,6 +96,7 @@ impl Leader {
         let Some(connection) = connection else { return Next::Stay };
         let Some(handler) = self.learners.get(&connection) else { return Next::Stay };
         let (learner, sent_to) = (handler.last_zxid, handler.sent_to);
+
         match (answer, sent_to) {
             (LogRead::Entries { after, entries }, None) => {
                 let mode = if after == learner { SyncMode::Diff } else { SyncMode::Trunc(after) };
@@ -113,6 +115,7 @@ impl Leader {
             // The entries were purged in the meantime. The learner will reconnect.
             _ => return self.drop_learner(state, connection, "the log lacks its history"),
         }
+
         self.continue_history(state, connection)
     }
 

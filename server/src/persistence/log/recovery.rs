@@ -61,6 +61,7 @@ impl FoundLog {
         let index = LogIndex::default();
         let (last, end) = (tail.last, tail.end);
         index.with(|view| *view = LogView { segments, last, end, needed_after: Vec::new() });
+
         let mut file = disk.open(&newest.name)?;
         let mut allocated = tail.length;
         if tail.garbage > 0 {
@@ -77,6 +78,9 @@ impl FoundLog {
                 "removed an interrupted write"
             );
         }
+
+        // A killed process may have left the last batch, and the name of its segment, in the page
+        // cache. Later writes depend on both.
         make_durable(&mut *file, &tail)?;
         disk.sync_dir()?;
         let active = ActiveSegment::new(file, newest.name, tail.end, allocated);
@@ -96,6 +100,7 @@ fn find_segments(
         .filter_map(|name| Some((parse_segment_name(&name)?, name)))
         .collect();
     names.sort_unstable();
+
     let mut found: Vec<Candidate> = Vec::new();
     let mut headless = Vec::new();
     let mut obsolete = Vec::new();
@@ -116,6 +121,7 @@ fn find_segments(
             }
         }
     }
+
     remove_obsolete(disk, &obsolete)?;
     found.sort_by_key(|candidate| (candidate.segment.previous, candidate.first));
     remove_headless(disk, headless, &found, salt)?;
@@ -245,6 +251,7 @@ fn find_end(disk: &dyn Disk, segment: &Segment, salt: Salt) -> Result<Tail, LogE
         last = record.zxid;
         last_batch = record.batch_offset;
     }
+
     let end = reader.offset();
     let file = reader.into_file();
     let garbage = match last_nonzero(&*file, end, length)? {
@@ -261,6 +268,7 @@ fn find_end(disk: &dyn Disk, segment: &Segment, salt: Salt) -> Result<Tail, LogE
         );
         return Err(damaged(disk, &segment.name, end, reason));
     }
+
     let lost = if garbage > 0 { last_record::find_damaged(&*file, salt, end, last)? } else { None };
     let damage = lost.map(|zxid| damaged(disk, &segment.name, end, last_record::describe(zxid)));
     Ok(Tail { end, last, length, garbage, last_batch, damage })

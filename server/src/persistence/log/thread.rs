@@ -385,6 +385,8 @@ impl LogWorker {
                 }
             }
         }
+
+        // The group commit: one sync for all appends above.
         self.flush()?;
         Ok(false)
     }
