@@ -481,6 +481,7 @@ impl InodeTable {
                 Some(replaced) => self.displace(replaced.number),
                 None => {}
             }
+
             match self.detached_by_rename(path, shape, &znode.stat) {
                 Some(detached_by_rename) => {
                     number = detached_by_rename;
@@ -489,6 +490,7 @@ impl InodeTable {
                 None => self.insert(number, dentry, shape, path, znode.clone()),
             }
         }
+
         let inode = self.inodes.get_mut(&number).expect("found or inserted above");
         inode.see(znode);
         inode.lookups += 1;
@@ -657,11 +659,13 @@ impl InodeTable {
     ) -> Option<u64> {
         let replaced = self.unlink(to.parent, to.name);
         self.drop_replaced(to_path);
+
         let Some(Inode { number, path: from_path, .. }) =
             self.find(from.parent, from.name).cloned()
         else {
             return replaced;
         };
+
         self.detach(number);
         let Some(inode) = self.inodes.get_mut(&number) else { return replaced };
         inode.parent = to.parent;
@@ -670,6 +674,7 @@ impl InodeTable {
             inode.znode.acl = acl;
         }
         self.names.entry(to.parent).or_default().insert(inode.name.clone(), number);
+
         let source = number;
         for number in self.within(&from_path) {
             let Some(inode) = self.inodes.get_mut(&number) else { continue };

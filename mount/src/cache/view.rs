@@ -182,6 +182,7 @@ impl KernelView {
                 let after = event.zxid.map_or(answered, |zxid| Zxid(zxid.0 - 1));
                 let change =
                     ZnodeChange { path: event.path.clone(), kind, zxid: event.zxid, after };
+
                 self.end_transaction(change.zxid);
                 self.event_arrived(&change);
                 self.invalidate(&change);
@@ -194,6 +195,7 @@ impl KernelView {
             ViewInput::Session { state, answered } => self.session_changed(state, answered),
             ViewInput::Stale(is_stale) => self.replies.journal.set_stale(is_stale),
         }
+
         for decided in decided {
             self.change_decided(&decided);
         }
@@ -237,6 +239,7 @@ impl KernelView {
         if !self.is_announcing {
             return;
         }
+
         let ZnodeChange { path: znode, kind, zxid, after } = &decided.change;
         if decided.is_own {
             // The kernel has sent the inotify event as part of the local system call.
@@ -248,12 +251,14 @@ impl KernelView {
         } else if decided.was_uncertain {
             self.caches().invalidate_names(&decided.change);
         }
+
         // Only remote changes are queued for replay.
         let mut has_room = true;
         let mut is_due = !decided.is_own;
         if !decided.is_own && !self.completes_rename(&decided.change) && self.concerns(znode) {
             has_room = self.announcer.changes.queue_event(znode, *kind, *zxid, *after);
         }
+
         if *kind == ZnodeChangeKind::Created
             && let Some(parent) = path::parent(znode)
             && (self.inodes.at_path(parent).any(|inode| inode.shape.is_leaf())
@@ -266,6 +271,7 @@ impl KernelView {
             has_room &= self.announcer.changes.queue_type_change(parent, *after);
             is_due = true;
         }
+
         if !has_room {
             self.announcer.miss(*after);
         }

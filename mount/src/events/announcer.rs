@@ -164,6 +164,7 @@ impl Announcer {
         if self.changes.is_overtaken(znode) {
             return;
         }
+
         let before = self.announced.child(znode);
         let created = now.map_or(replayed.as_of.max(remote.after), |now| now.stat.czxid);
         let same = before.filter(|before| before.czxid == created);
@@ -173,6 +174,7 @@ impl Announcer {
             && (remote.zxid.is_some_and(|zxid| created > zxid)
                 || remote.last == Some(ZnodeChangeKind::Deleted))
             && same.is_none();
+
         // After a restore from a backup, the current znode may be older than the announced one.
         let newest = created.max(remote.compared.unwrap_or(created));
         match now {
@@ -187,6 +189,7 @@ impl Announcer {
                 self.mark_existing(znode, Child::new(&now.stat, AnnouncedKind::of(shape)));
             }
         }
+
         let Some(now) = now else { return };
         if replayed.has_value {
             self.changes.value_replayed(znode, now.stat.mzxid);
@@ -195,6 +198,7 @@ impl Announcer {
             self.announced.mark_set(znode, same.unwrap_or_default().mzxid);
         }
         self.keep_own_value(znode);
+
         if let Some(shape) =
             replayed.appeared.filter(|_| now.stat.version == 0 && !now.is_unfinished())
         {

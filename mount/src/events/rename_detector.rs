@@ -99,6 +99,7 @@ impl RenameDetector {
         let (Some(zxid), znode) = (change.zxid, change.path.as_str()) else {
             return Detected::Nothing;
         };
+
         let is_first = std::mem::replace(&mut self.zxid, zxid) != zxid;
         if is_first {
             self.stage = Stage::Start;
@@ -106,6 +107,7 @@ impl RenameDetector {
             self.names = Some(Names::default());
             self.deletion = (change.kind == Deleted).then_some(number);
         }
+
         let is_within = path::is_within(znode, &self.target);
         let mut finding = Detected::Nothing;
         self.stage = match (self.stage, change.kind) {

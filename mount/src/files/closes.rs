@@ -89,6 +89,7 @@ impl Committer {
             thread: caller.thread,
             named: Some(file),
         };
+
         // After `exec >> log`, each command closes the inherited descriptor. Such a close does not
         // wait for an interim commit in flight.
         let is_inherited = file.state().stream.is_interim && close(true).decide(file).is_none();
@@ -97,6 +98,7 @@ impl Committer {
             // return to the buffer, and this close must commit them.
             drop(file.committing.lock().await);
         }
+
         let (usage, mode, opener, has_data) = {
             let state = file.state();
             (state.usage, state.mode(), state.opener(), state.has_data())
@@ -107,6 +109,7 @@ impl Committer {
             appends: has_siblings.then_some(mode.append),
             has_advanced: has_siblings && has_data,
         };
+
         let matters = close(true).decide(file) != close(false).decide(file);
         let remains = match usage {
             Usage::Unknown if !mode.read && caller.belongs_to(opener) => {
@@ -118,6 +121,7 @@ impl Committer {
             }
             _ => return close(caller.inspect(move |it| !it.has_open(written.opening.inode)).await),
         };
+
         match remains {
             Remains::Output => file.state().redirect(opener),
             Remains::Child(child) => file.state().redirect(child),

@@ -100,6 +100,7 @@ pub(crate) fn decide(
     let is_appending = file.is_appending() || is_interim;
     let has_callers_data = is_callers == Some(true) && has_data;
     let may_be_callers = is_callers != Some(false) && is_changed;
+
     let (commits, recipient) = match trigger {
         // Writes to a removed file are applied at once, since that needs no server.
         Trigger::Change => {

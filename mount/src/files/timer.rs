@@ -70,6 +70,7 @@ impl Committer {
             }
             self.set_timer();
         }
+
         // Concurrent commits of one znode would only conflict and be retried.
         ready.retain(|file| !self.files.of(file.inode).iter().any(|it| it.is_streaming()));
         ready.sort_by_cached_key(|file| (file.inode, file.last_change()));

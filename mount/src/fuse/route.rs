@@ -80,11 +80,13 @@ impl Router {
         if request.would_block_init() {
             return reply(Err(Errno::ETIMEDOUT));
         }
+
         let _locked = request.lock_directory();
         let mut recalled = pin!(self.waiters.recalled.notified());
         let mut must_wait = request.begin().await;
         let is_answered = request.close.as_ref().is_some_and(QueuedClose::is_answered);
         let mut reply = Some(reply).filter(|_| !is_answered);
+
         let mut is_retry = false;
         let answer = loop {
             let has_reply = reply.is_some();
@@ -105,6 +107,7 @@ impl Router {
                     Err(()) => return,
                 }
             }
+
             let mut attempt = pin!(request.attempt());
             let (answer, may_retry) = tokio::select! {
                 biased;
@@ -120,11 +123,13 @@ impl Router {
             }
             (must_wait, is_retry) = (true, true);
         };
+
         let Some(answer) = answer else {
             request.close.into_iter().for_each(QueuedClose::suspend);
             // The kernel will resend this request. Dropping the reply would make `fuser` send EIO.
             return std::mem::forget(reply);
         };
+
         drop(request);
         let Some(reply) = reply else { return Box::pin(undo(fs, answer)).await };
         record_name(fs, inode, call, &answer);
@@ -164,6 +169,7 @@ impl Router {
         if is_status && !is_replay {
             fs.cache.lock().status_looked_up();
         }
+
         let mut answer =
             match is_replay.then(|| replay::answer(fs, inode, call, is_status)).flatten() {
                 Some(answer) => Ok(answer?),
@@ -188,6 +194,7 @@ impl Router {
                     answer_program(fs, caller, inode, call).await
                 }
             }?;
+
         page_leases::before_reply(fs, caller, (inode, call), &mut answer).await;
         Ok(answer)
     }
@@ -234,10 +241,12 @@ async fn answer_program(
 ) -> Result<Answer> {
     let estale = EstaleCheck::new(fs, caller);
     let answer = || answer_from_tree(fs, caller, &estale, inode, call);
+
     let once = async {
         if fs.tree.behavior().fresh && call.reads_tree() {
             Box::pin(catch_up(fs, inode, call)).await?;
         }
+
         let Some(request) = call.request(inode) else { return answer().await };
         let Some(mutation) = call.mutation(inode) else {
             return estale.read(request, inode, answer).await;
@@ -249,6 +258,7 @@ async fn answer_program(
         let change = Box::pin(estale.change(request, inodes, answer));
         lifetimes::guard(fs, caller, mutation, change).await
     };
+
     match (once.await, call) {
         (Err(it), Call::Lookup(name)) if is_of_outage(&it) => {
             let entry = lookup::keep_dentry(fs, inode, name).ok_or(it)?;

@@ -89,6 +89,7 @@ impl Case<'_> {
             Some(_) if shape.is_directory() => Holds::Directory,
             Some(_) => Holds::File,
         };
+
         let compared = self.compared(announced, now).or(self.missed_creation(announced, now));
         if let Some(up_to) = compared {
             let difference = match difference(child, inode, now, up_to) {
@@ -107,6 +108,7 @@ impl Case<'_> {
                 return state;
             }
         }
+
         let is_later_znode = self.is_newer(now.stat.czxid);
         let event = match (self.remote.last, self.remote.was_there) {
             _ if self.remote.suffixed.is_some() => NameEvent::Suffixed,
@@ -115,6 +117,7 @@ impl Case<'_> {
             (Some(Created), false) if !is_later_znode => NameEvent::Created,
             _ => NameEvent::Nothing,
         };
+
         let was_file = |child: Child| child.kind == AnnouncedKind::File;
         let is_set = self.remote.is_changed && !is_later_znode && self.is_new_value(now);
         let change = match child.filter(|child| child.czxid == now.stat.czxid) {

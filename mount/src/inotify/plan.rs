@@ -147,15 +147,18 @@ pub(super) fn attributes(view: &KernelView, znode: &str, now: &Znode) -> Vec<Rep
 fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayStep> {
     let Case { znode, now, .. } = *case;
     let mut steps = Vec::new();
+
     let alias = Place { name: format!("{}@dir", place.name), ..place.clone() };
     let held = view.inodes().find(alias.parent, &alias.name).filter(|it| !case.predates(it));
     if held.is_some_and(|held| now.is_none_or(|now| now.stat.czxid != held.czxid())) {
         steps.push(alias.remove(case, Shape::AsDirectory, held, Step::Remove));
     }
+
     let held = view.inodes().find(place.parent, &place.name);
     if held.is_some_and(|held| case.predates(held)) || view.changes().is_overtaken(znode) {
         return steps;
     }
+
     let shape = |now: &Znode| now.shape(held.and_then(Inode::held_directory));
     for &step in decide(case.state(view.announced(), held)) {
         steps.extend(match step {
@@ -272,6 +275,7 @@ pub(super) fn rename(
     let is_placed = sources.len().max(targets.len()) == 1;
     let from = sources.pop().unwrap_or_else(|| Place::outside("from".into()));
     let to = targets.pop().unwrap_or_else(|| Place::outside("to".into()));
+
     let moved = view.pending_renames().source_of(rename);
     let left =
         view.inodes().find(from.parent, &from.name).filter(|it| it.existed_at() < rename.zxid);
@@ -281,6 +285,7 @@ pub(super) fn rename(
         .or(now.map(|now| now.shape(None)))
         .or(announced.filter(|_| !rename.keeps_target).map(AnnouncedKind::shape))
         .unwrap_or(Shape::File);
+
     let fits = now.map_or(target.is_past() || moved.is_some(), |now| {
         now.stat.czxid <= rename.zxid && now.shape(None).is_directory() == shape.is_directory()
     });
@@ -304,11 +309,13 @@ pub(super) fn rename(
         true => Course::Clear,
         false => Course::Overtaken,
     };
+
     let target = match shape.is_directory() {
         _ if rename.keeps_target => Target::Kept,
         true => Target::NewDirectory,
         false => Target::NewFile,
     };
+
     let path = (*rename.from).into();
     let leaving = match (moved, left) {
         (Some(moved), _) => Intent::Inode(moved.number),
@@ -321,6 +328,7 @@ pub(super) fn rename(
         }),
         (None, None) => Intent::Placeholder { shape, path, appears: false },
     };
+
     let look_up_source = from.step(ReplayAction::LookUp, leaving.clone());
     let action = ReplayAction::RenameFrom { directory: from.directory, name: from.name };
     let mut step = to.step(action, Intent::Arrive(rename.clone()));

@@ -220,12 +220,14 @@ impl Replayer {
             tokio::spawn(async move { this.read(&znode, was_deleted).await })
         };
         let states: Vec<_> = batch.changes.iter().map(ask).collect();
+
         for (((znode, remote), number), state) in
             batch.changes.iter().zip(&batch.numbers).zip(states)
         {
             // Disconnected: retry until there is a connection.
             let Ok(Ok(reading)) = state.await else { return false };
             let _replaying = self.replaying.read().await;
+
             let role = self.cache.lock().changes().role(*number);
             let mut case = self.case(znode, *number, *remote, &reading);
             let is_done = match role {
@@ -241,6 +243,7 @@ impl Replayer {
                 self.cache.lock().advance(ReplayProgress::ChangeFailed(*number));
                 return false;
             }
+
             self.replay_attributes(kernel, znode, reading.now.as_ref()).await;
             self.cache.lock().advance(ReplayProgress::ChangeDone(znode, *number));
         }
@@ -297,6 +300,7 @@ impl Replayer {
         if let Some(described) = described.filter(|_| self.tree.stale().is_none()) {
             return Ok(described);
         }
+
         let known = self.cache.inodes().at_path(path).next().map(|inode| inode.znode.clone());
         let Some(found) = self.tree.fetch(path, known.as_ref()).await.unless(ErrorCode::NoAuth)?
         else {
@@ -304,6 +308,7 @@ impl Replayer {
             return Ok(known.filter(|_| !was_deleted));
         };
         let Some(mut state) = found else { return Ok(None) };
+
         // `@data` only matters if the kernel knows the directory.
         let shows_data = self.cache.inodes().at_path(path).any(|inode| inode.shape.is_directory());
         if shows_data
@@ -418,6 +423,7 @@ impl Replayer {
             // Failures are normal: the kernel evicts most aliases before the helper reaches them.
             let _ = self.execute(kernel, step).await;
         }
+
         // The replay so far has missed inodes without a dentry, and those below a directory that
         // was deleted in an outage.
         let deleted = remote.zxid.filter(|_| remote.last == Some(ZnodeChangeKind::Deleted));
@@ -486,6 +492,7 @@ fn record_replay(view: &mut KernelView, case: &Case<'_>, steps: &[ReplayStep]) {
     if case.now.is_none() && steps.is_empty() && view.has_become_unreadable(case.znode) {
         return;
     }
+
     // The creation of a directory does not report its data.
     let has_value = steps.iter().any(|step| match step.intent {
         Intent::Appear { shape, .. } | Intent::Modify { shape, .. } => !shape.is_directory(),

@@ -142,8 +142,10 @@ impl Queues {
             LockPlan::Acquire => None,
             LockPlan::Upgrade(held) => Some(held),
         };
+
         let queue = self.queue_of(znode_path, process).await;
         let granted = self.acquire(queue.clone(), waiter, shared_before).await?;
+
         let asked = (range, mode);
         let contender = granted.clone();
         let replaced = self.table().granted(key, process, asked, granted);
@@ -168,6 +170,7 @@ impl Queues {
         let (_waiting, inherited) = self.begin_waiting(waiter);
         let (result, mut granted) = oneshot::channel();
         let attempt = PendingLock { queues: self.clone(), queue, id, request, shared_before };
+
         if let Some(own) = inherited {
             tokio::spawn(attempt.run(own, None, result));
         } else {
@@ -176,6 +179,7 @@ impl Queues {
                 cleanup = self.remove_leftovers(request.waiting.is_some()) => cleanup?,
                 () = interrupted(thread) => return Err(Errno::EINTR.into()),
             }
+
             let now = self.tree.now();
             let last = self.shared.entered.lock().put(attempt.queue.path().into(), now);
             let may_be_missing = last.is_none_or(|last| last + QUEUE_LIFETIME < now);
@@ -184,6 +188,7 @@ impl Queues {
             let (entering, listing) = attempt.queue.enter_and_list(request.mode, may_be_missing);
             tokio::spawn(attempt.enter_and_run(entering, listing, result));
         }
+
         tokio::select! {
             biased;
             result = &mut granted => result.unwrap_or(Err(Errno::EIO.into())),
@@ -367,6 +372,7 @@ impl PendingLock {
             () = result.closed() => Err(Errno::EINTR.into()),
             outcome = self.wait_for_grant(&mut own, listing) => outcome,
         };
+
         match outcome {
             // The request was cancelled at the same moment: pass the lock on.
             Ok(()) => {
@@ -399,11 +405,13 @@ impl PendingLock {
             Err(error) if !waits => return Err(self.queues.refusal(&self.queue, error)),
             Err(_) => {}
         }
+
         // Two holders of shared locks that both want an exclusive one would deadlock. Release the
         // shared lock first, as flock(2) does.
         if let Some(held) = shared.and_then(|_| self.queues.table().unlock_all(self.request.key)) {
             self.queues.release(held).await;
         }
+
         let waiting = self.queue.wait_and_report(own, |own| self.queues.keep_place(self.id, own));
         waiting.await.map_err(|error| self.queues.refusal(&self.queue, error))
     }

@@ -195,6 +195,7 @@ pub(crate) async fn create(
         let entry = create_data_file(fs, &directory, exclusive).await?;
         return Ok((entry, files::open(fs, caller, entry.attributes.ino.0, flags).await?));
     }
+
     let mode = mode & 0o7777 | libc::S_IFREG;
     let mut new = NewFile { exclusive, ..NewFile::new(directory, name, mode, Some(Bytes::new()))? };
     new.is_written = flags & libc::O_ACCMODE != libc::O_RDONLY;
@@ -203,6 +204,7 @@ pub(crate) async fn create(
     {
         Box::pin(apply_flags(fs, caller, &mut new, requested)).await?;
     }
+
     let opener = files::process_of(fs, caller).await;
     let open_mode = fs.access.open_mode(flags);
     let (entry, inode, opened) = match create_in_place(fs, caller, &mut new).await? {
@@ -225,6 +227,7 @@ pub(crate) async fn create(
             (entry, inode, opened)
         }
     };
+
     if let Some(file) = fs.files.get(opened.handle).filter(|_| name != &*inode.name) {
         file.opened_under_other_name();
     }
@@ -332,6 +335,7 @@ async fn create_znode(
     if suffix.is_lock_directory() && !is_directory {
         return Err(invalid(directory, new.requested, "only mkdir creates a lock directory"));
     }
+
     let kind = suffix_within(fs, directory, *suffix).await?;
     let process = match suffix.process {
         Some(pid) => Some(lock_znode::watch(&fs.locks.processes, caller, pid, &requested).await?),
@@ -340,6 +344,7 @@ async fn create_znode(
     if suffix.sequential {
         new.file_name(&format!("{znode_name}{}", "0".repeat(naming::COUNTER_LENGTH)))?;
     }
+
     let named = process.as_ref().map(|(process, _)| process.pid);
     let (holder, holder_name) = name_holder(fs, caller, new, named).await;
     let acl = fs.access.acl_of_new(caller, &current_acl(fs, directory).await?, new.mode)?;
@@ -347,6 +352,7 @@ async fn create_znode(
     let ttl_ms = kind.time_to_live_ms();
     let acl = if new.is_area { as_lock_area(&acl, &Stat::default()) } else { acl };
     let mut request = CreateRequest::new(&requested, data.clone(), acl, mode, ttl_ms);
+
     let asked = fs.cache.moment();
     let _arrival = fs.cache.begin_arrival();
     let creation = async {
@@ -369,6 +375,7 @@ async fn create_znode(
         fs.cache.lock().found_existing(&requested);
         return Ok(None);
     };
+
     fs.recent.record(caller.thread, Act::CreatedIn, directory.number, asked, fs.tree.now());
     let shown = new.file_name(path::name(&path))?;
     let znode = Znode { stat, acl: request.acl.into(), null_data: Some(data.is_none()) };
@@ -380,6 +387,7 @@ async fn create_znode(
     }
     let entry = LookupReply { as_of, ..entry(fs, &mut view, &inode) };
     drop(view);
+
     let znode = NewZnode {
         requested,
         path,

@@ -136,12 +136,14 @@ impl EstaleCheck<'_> {
         let is_retrying = self.purpose().is_some() && Box::pin(self.prepare_retry()).await;
         let lookup = Box::pin(self.find(parent, name));
         let outcome = cacheable::looked_up(fs, caller, (parent, name), lookup).await?;
+
         let is_current = was_current && self.name(Request::Change, parent) == DentryState::Current;
         if !is_current && fs.tree.now() > self.time + LATE_REQUEST / 2 {
             // This `LOOKUP` was slow. Extend the time during which the directory counts as reached
             // by an old dentry, so that the system call's last request still gets `ESTALE`.
             fs.cache.lock().record(Outcome::ReachedByOldName(parent));
         }
+
         let is_sound = is_current || self.reached(parent).is_some();
         let record = |found| {
             if is_retrying {
@@ -154,10 +156,12 @@ impl EstaleCheck<'_> {
         };
         let found = entry.attributes.ino.0;
         record(Some(found));
+
         if !is_retrying && fs.cache.lock().pending_renames().has_two_names(found) {
             let checked = self.check(Request::NewName, found, DentryState::Old, &[]).await;
             checked.inspect_err(|_| fs.forget(found, 1))?;
         }
+
         // Without cached attributes, a stat(2) through an old dentry sends a `GETATTR`, which can
         // get `ESTALE`.
         let validity = if is_current && !is_retrying { validity } else { Validity::default() };

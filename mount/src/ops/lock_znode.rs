@@ -81,10 +81,12 @@ pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle
             fs.locks.ephemerals().add(path, Ephemeral { requested, lock });
         }
     };
+
     if !is_lock(new.suffix) {
         remember(None);
         return forget_lost(fs, thread, new).await;
     }
+
     let (process, ended) = new.process.unzip();
     let is_fenced = is_fenced(new.suffix);
     let handle = handle.filter(|_| new.suffix.file_descriptor);
@@ -96,6 +98,7 @@ pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle
         Some(file) if process.is_none() => Holder::File(fs.locks.locked_file(file.opening, thread)),
         _ => Holder::of_creator(lineage, process),
     };
+
     let kind = LockKind::Znode(LockZnode {
         requested: new.requested,
         czxid: Some(new.stat.czxid),
@@ -117,6 +120,7 @@ pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle
         registry.begin(lock, is_fenced)
     };
     remember(is_fenced.then_some(fence.id));
+
     if let Some((lock, name)) = named {
         let is_held = |path: &str| fs.locks.registry().at(path).any(|lock| !lock.is_lost());
         fs.tree.publish_holder_name(lock, &name, is_held);
@@ -124,6 +128,7 @@ pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle
     if let Some(ended) = ended {
         end_with(fs, fence.id, ended);
     }
+
     if is_fenced && !new.is_current {
         fs.tree.note_missed_events();
     }

@@ -51,9 +51,11 @@ pub(crate) async fn lookup(
         let inode = view.add_lookup(dentry, shape, &path, znode);
         Some(entry(fs, &mut view, &inode))
     };
+
     let request = || request_entry(fs, caller, parent, name);
     let began = fs.tree.now();
     let found = fs.tree.or_known(retry_if_renamed(fs, parent, request), known).await;
+
     given_back::note_lookup(fs, caller, (parent, name)).await;
     area::note_lookup(fs, caller, (parent, name), began, &found).await;
     if found.as_ref().is_err_and(|failure| failure.errno() == Errno::ENOENT)
@@ -326,6 +328,7 @@ pub(crate) fn entry(fs: &Filesystem, view: &mut KernelView, inode: &Inode) -> Lo
         removed
             .map_or_else(|| fs.files.future_length(inode.number, inode.length()), |data| data.len())
     };
+
     let mut metadata = Metadata::of(acl);
     if let Some(times) = fs.files.of(inode.number).iter().find_map(|file| file.times()) {
         metadata.times = Some(times.of_version(stat.version));
@@ -338,11 +341,13 @@ pub(crate) fn entry(fs: &Filesystem, view: &mut KernelView, inode: &Inode) -> Lo
         _ if inode.is_root() && fs.access.is_closed_to_others() => permissions & 0o700,
         _ => permissions,
     };
+
     let (mtime, atime) = metadata.times(&stat, is_directory);
     // ZooKeeper has no timestamp for the ACL, which stores mode, owner and times. So each ACL
     // version adds a microsecond to the ctime.
     let ctime =
         natural_time(&stat, is_directory) + Duration::from_micros((stat.aversion as u32).into());
+
     let plain = with_size(fs.access.attributes(inode.number, kind, perm), size);
     let nlink = (inode.is_live() || view.inodes().is_retired(inode.number)).into();
     let attributes =

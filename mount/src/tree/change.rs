@@ -325,6 +325,7 @@ impl Tree {
         let (before, Some(first)) = (self.service.last_zxid(), operations.first()) else {
             return Ok(None);
         };
+
         let requests: Vec<_> = operations.iter().map(RenameOperation::request).collect();
         let send = || async {
             let (zxid, records) = self.multi(requests.clone()).await?;
@@ -344,12 +345,14 @@ impl Tree {
             require(target.await?.is_some_and(|stat| since(stat) > before), Errno::ENOENT)?;
             Ok(Some(HashMap::new()))
         };
+
         let result = match self.once(&requests, targets).await.transpose() {
             Some(applied) => applied.map(|applied| {
                 new_stats(operations, &applied.records, applied.created(false).czxid)
             }),
             None => self.resolve(targets, send, check).await.0,
         };
+
         match result {
             Err(failure)
                 if matches!(failure.code(), Some(BadVersion | NoNode | NodeExists | NotEmpty)) =>
@@ -376,6 +379,7 @@ impl Tree {
         let mut assumptions = Assumptions::new(self, targets);
         assumptions.has_room = false;
         let mut was_lost = false;
+
         loop {
             if let Err(error) = assumptions.prepare().await {
                 return (Err(error), was_lost);
@@ -384,6 +388,7 @@ impl Tree {
                 Err(Error::ConnectionLoss { .. }) => was_lost = true,
                 result => return (result.map_err(Failure::from), was_lost),
             }
+
             loop {
                 match check().await.transpose() {
                     Some(Err(Failure::Server(Error::ConnectionLoss { .. }))) => {}

@@ -120,6 +120,7 @@ impl Tree {
                     return Err(failure);
                 }
             };
+
             let error = match result {
                 Ok(records) => {
                     let Some((Response::Stat(stat), records)) = records.split_first() else {
@@ -129,6 +130,7 @@ impl Tree {
                 }
                 Err(error) => error,
             };
+
             let is_in_doubt = match error {
                 Error::MultiFailed { .. } => was_lost,
                 Error::RequestTooLarge { .. } => true,
@@ -142,6 +144,7 @@ impl Tree {
                 self.shared.markers.0.lock().markers.push(marker);
                 return Err(error.into());
             };
+
             // The marker has ended with its session, or another client has changed it.
             if code != NoNode {
                 drop(self.at_real_root().delete(&marker.path, None));
@@ -269,6 +272,7 @@ impl Tree {
                 idle.created += 1;
                 format!("{MARKER_PREFIX}{:x}-{}", session.0, idle.created)
             };
+
             let request = CreateRequest::new(
                 &path,
                 Some(HOST.clone()),
@@ -282,6 +286,7 @@ impl Tree {
                 }
                 Err(error) => error,
             };
+
             match (error.code(), &error) {
                 (Some(NodeExists), _) | (_, Error::ConnectionLoss { .. }) => {}
                 // The servers have not asked for our certificate, so the `auth` scheme is invalid.

@@ -166,11 +166,13 @@ pub(crate) fn move_subtree(
     if sources.len() > ZNODES_MAX {
         return Err(NotAtomic::TooLarge);
     }
+
     let mut operations = Vec::with_capacity(2 * sources.len() + 1);
     if let Some(replaced) = replaced {
         operations
             .push(RenameOperation::Delete { path: to.to_string(), version: replaced.version });
     }
+
     let mut children: HashMap<&str, i32> = HashMap::new();
     for source in &sources[1..] {
         *children.entry(path::parent(&source.path).unwrap_or_default()).or_default() += 1;
@@ -189,6 +191,7 @@ pub(crate) fn move_subtree(
             ephemeral: is_ephemeral(&source.stat, renamer.session)?,
         });
     }
+
     if is_marked(&root.stat, &root.acl) {
         let top = &mut operations[usize::from(replaced.is_some())];
         if let RenameOperation::Create { acl, .. } = top {
@@ -196,6 +199,7 @@ pub(crate) fn move_subtree(
         }
         operations.push(RenameOperation::Set { path: to.into(), data: None, version: 0 });
     }
+
     for source in sources.iter().rev() {
         let (path, version) = (source.path.clone(), source.stat.version);
         operations.push(RenameOperation::Delete { path, version });

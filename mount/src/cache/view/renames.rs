@@ -137,6 +137,7 @@ impl KernelView {
         if !moved.iter().any(|inode| inode.is_accessed || !rename.keeps_target) {
             return;
         }
+
         // The helper renames the first inode, so put retired ones last.
         moved.sort_by_key(|inode| self.inodes.is_retired(inode.number));
         for inode in &moved {
@@ -153,10 +154,12 @@ impl KernelView {
             self.inodes.move_along(inode.number, rename);
             self.effects.forget_state(inode);
         }
+
         if moved.iter().any(|inode| inode.shape.is_directory()) {
             self.renames.record_of(rename).moves_directories = true;
             self.moved_to(&rename.to);
         }
+
         let files = moved.iter().filter(|inode| inode.is_accessed && inode.shape.is_leaf());
         for file in files.filter_map(|file| rename.new_path(&file.path)) {
             if !self.is_in_accessed_directory(&file) {

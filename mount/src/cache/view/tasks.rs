@@ -70,6 +70,7 @@ impl KernelView {
             self.status = StatusWatch::Current;
             return Some(Task::Status);
         }
+
         if self.outdated.needs_task() {
             return Some(Task::Invalidate);
         }
@@ -78,6 +79,7 @@ impl KernelView {
         if !self.outdated.is_pending() && self.announcer.take_comparison() {
             return Some(Task::Compare);
         }
+
         if capacity.replays
             && let Some(batch) = self.announcer.changes.take(batch_max)
         {

@@ -30,6 +30,7 @@ impl Committer {
         // The interim mark of the previous attempt, whose `setData` lost to another client's write.
         let mut overtaken = None;
         let mut marks = self.stores_metadata && !file.state().stream.is_unmarked;
+
         loop {
             let Some((acl, stat, base)) = self.read_base(target, &changes, known.take()).await?
             else {
@@ -42,6 +43,7 @@ impl Committer {
             if let Commit::ReadModify { base, .. } = commit {
                 known = Some(base.clone());
             }
+
             let length = changes.length(base.data.len());
             let found = Metadata::of(&acl).interim;
             // Stop marking after losing to a write without an interim mark: this mount's mark may
@@ -65,6 +67,7 @@ impl Committer {
                 }
                 overtaken = Some(mark);
             }
+
             match self.apply(file.inode, target, &changes, base.clone()).await {
                 Ok(Some(content)) => return Ok(content),
                 Ok(None) => {}

@@ -36,11 +36,13 @@ impl Committer {
         if !znode.is_unfinished() || !self.leaves_acl_alone(&znode, stage) {
             return send.await;
         }
+
         let acl = Metadata { created: None, ..Metadata::of(&znode.acl) }.stored_in(&znode.acl);
         // The `setACL` is not retried after a lost reply, since it could overtake the retried
         // commit.
         let unmark = || target.send_acl(&self.tree, &acl, Some(znode.stat.aversion));
         let (sent, unmarked) = self.tree.send_before(Box::pin(send), unmark).await;
+
         if let Some(Ok(stat)) = unmarked {
             self.acl_stored(file.inode, acl, stat);
             if sent.is_err() {

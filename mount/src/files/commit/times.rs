@@ -58,10 +58,12 @@ impl Committer {
         let Some(times) = file.times() else {
             return self.send_and_unmark(file, target, commit, stage).await;
         };
+
         let znode = self.cache.inode(file.inode)?.znode;
         let expected = next_version(znode.stat.version);
         let before = Metadata::of(&znode.acl).times;
         let wanted = Some(times.of_version(expected));
+
         let stored = Box::pin(self.store_times(file.inode, wanted));
         let sent = Box::pin(self.send_as_creator(file, target, commit, stage));
         let sent = if before == wanted {
@@ -74,6 +76,7 @@ impl Committer {
             stored.await;
             sent.await
         };
+
         let correction = match &sent {
             Ok(content) if content.stat.version == expected => None,
             Ok(content) => Some(Some(times.of_version(content.stat.version))),

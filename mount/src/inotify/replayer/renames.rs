@@ -63,6 +63,7 @@ impl Replayer {
         let is_held = self.cache.lock().pending_renames().source_of(rename).is_some();
         let directory = path::parent(&rename.to).filter(|_| is_held).unwrap_or("/");
         let Ok(_pins) = self.reveal(kernel, directory).await else { return false };
+
         let Ok(reading) = self.read(&rename.to, !rename.keeps_target).await else { return false };
         let PendingChange { zxid, after, attempts, .. } = source.remote;
         let set = PendingChange { is_changed: true, zxid, after, attempts, ..Default::default() };
@@ -70,6 +71,7 @@ impl Replayer {
         target.later.replayed = None;
         let closes = self.tree.behavior().close_after_rename
             || target.now.is_some_and(|now| now.is_created_whole(rename.zxid));
+
         let mut plans = 1..PLANS_MAX.get();
         let (steps, moved) = loop {
             let plan = plan::rename(&self.cache.lock(), rename, &target, closes);
@@ -87,17 +89,20 @@ impl Replayer {
                 break (decide(plan.state.refused()), moved);
             }
         };
+
         if steps.contains(&Step::Remove) && !self.replay_one(kernel, &source).await {
             return false;
         }
         self.cache.lock().finish_rename(rename);
         self.remove_displaced_within(kernel, &rename.from).await;
+
         target.remote.last = steps.contains(&Step::Create).then_some(ZnodeChangeKind::Created);
         if steps.contains(&Step::Refresh) {
             self.refresh(kernel, rename, moved, &target).await;
         } else if steps != [Step::Move] && !self.replay_one(kernel, &target).await {
             return false;
         }
+
         let nameless = self.cache.lock().pending_renames().nameless_directories(&rename.to);
         for directory in nameless {
             // If an outage makes this fail, a program's next lookup gives the directory its dentry.
@@ -158,6 +163,7 @@ impl Replayer {
             self.tree.sleep(RETRY_PAUSE * u32::from(attempt > 0)).await;
             let _ = self.execute(kernel, &plan.look_up_source).await;
         }
+
         if let Err(error) = &result {
             tracing::debug!(from = %rename.from, ?error, "the kernel has refused a rename");
         } else {

@@ -33,6 +33,7 @@ pub(crate) async fn adapt_lifetime(
     let is_own = fs.tree.own_session(&source.stat).is_some();
     let is_marked = Metadata::of(&source.acl).has_area_lock_mark;
     let is_data = is_marked && !has_pid(fs, &source.path, &source.stat);
+
     let replaced_lock = replaced
         .filter(|znode| !is_data || has_pid(fs, path, &znode.stat))
         .filter(|znode| fs.tree.own_session(&znode.stat).is_some())
@@ -45,6 +46,7 @@ pub(crate) async fn adapt_lifetime(
         }
         return Ok(false);
     }
+
     let becomes_ordinary = if !is_own {
         false
     } else if is_marked {

@@ -28,8 +28,12 @@ pub(crate) async fn flush(
     handle: u64,
 ) -> Result<()> {
     hard::commit_before_unlock(fs, key).await?;
+
+    // The lock ends here at once, but its contender stays at the servers until the data is
+    // committed.
     let held = fs.locks.queues.table().unlock_all(key);
     let ending = fs.committer.end_file_lock(key);
+
     let mut committed = Ok(());
     if let Some(file) = fs.files.get(handle) {
         let close = fs.committer.close_of(caller, &file).await;
@@ -42,6 +46,7 @@ pub(crate) async fn flush(
             committed = Err(Errno::EFBIG.into());
         }
     }
+
     ending.await;
     end_locks(fs, key.inode, caller.thread, held).await;
     committed
@@ -82,6 +87,7 @@ pub(crate) fn release(fs: &Filesystem, handle: u64) -> Option<Closing> {
         LockKind::Znode(_) => None,
     };
     let held: Vec<_> = ended.iter().filter_map(unlock).collect();
+
     let deletes_znode = ended.iter().any(|lock| lock.znode().is_some());
     if deletes_znode {
         *file.fences() = Default::default();
@@ -90,6 +96,7 @@ pub(crate) fn release(fs: &Filesystem, handle: u64) -> Option<Closing> {
     let changes = deletes_znode || file.has_uncommitted();
     let changes = changes || file.state().is_unfinished() || file.state().stream.is_interim;
     let barrier = changes.then(|| fs.barriers.raise(file.inode));
+
     let is_due = changes || !ended.is_empty();
     if !is_due {
         closed(fs, &file);
@@ -102,6 +109,7 @@ pub(crate) async fn finish_release(fs: &Filesystem, closing: Closing) {
     for lock in &ended {
         fs.committer.end_lock(lock).await;
     }
+
     if let Some(znode) = ended.iter().find_map(Lock::own_znode) {
         // Wait for an interim commit in flight, which must not reach the next holder's znode.
         drop(file.committing.lock().await);
@@ -112,11 +120,14 @@ pub(crate) async fn finish_release(fs: &Filesystem, closing: Closing) {
     {
         fs.committer.report_loss(&file, error);
     }
+
     if let Some((before, set)) = fs.committer.finish_empty(&file).await {
         fs.committer.hide_completion(&before, set);
     }
     closed(fs, &file);
     drop(barrier);
+
+    // Last, so that the next holder finds the data.
     let process = file.lock_mark().as_ref().map_or(0, |mark| mark.process);
     end_locks(fs, file.inode, process, held).await;
 }

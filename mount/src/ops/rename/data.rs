@@ -27,6 +27,7 @@ pub(super) async fn try_move(
     to.confine(fs, &mut sources).await?;
     let source = &sources[0];
     require(source.data.is_some(), Errno::ENOENT)?;
+
     let path = to.path.clone();
     let data = source.data.clone();
     let mut found = None;
@@ -50,17 +51,20 @@ pub(super) async fn try_move(
             operations
         }
     };
+
     let path = from.path.clone();
     let version = source.stat.version;
     operations.push(match from.shown == DATA {
         true => RenameOperation::Set { path, data: None, version },
         false => RenameOperation::Delete { path, version },
     });
+
     let targets = targets_of([from, to], &sources, found.map(|stat| Target::new(&*to.path, &stat)));
     let saved = save_content(fs, to.dentry());
     if fs.tree.rename(&operations, &targets, None).await?.is_none() {
         return Ok(false);
     }
+
     saved.await;
     drop_outdated_target(fs, to, found);
     let old = fs.cache.lock().unlinked(to.dentry());

@@ -33,11 +33,13 @@ pub(super) async fn try_exchange(fs: &Filesystem, one: &Name, other: &Name) -> R
     }
     let [first, second] = sources.as_slice() else { return Ok(false) };
     require(first.stat.ephemeral_owner == second.stat.ephemeral_owner, Errno::EINVAL)?;
+
     let operations = exchange_files(first, second).map_err(|_| Errno::EINVAL)?;
     let arrivals = [(one, second), (other, first)];
     let recreation = recreation(fs, arrivals, &znodes).filter(|_| shapes[0] == Shape::File);
     let keeps_znodes = recreation.is_none();
     let operations = recreation.unwrap_or(operations);
+
     for ((place, moved), target) in arrivals.into_iter().zip(&mut znodes) {
         let is_due = keeps_znodes && shapes[0] == Shape::File;
         if is_due && !restrict_target(fs, &place.path, target, moved).await? {
@@ -47,8 +49,10 @@ pub(super) async fn try_exchange(fs: &Filesystem, one: &Name, other: &Name) -> R
     let mut targets = targets_of([one, other], &[], None);
     let places = [one, other].into_iter().zip(&znodes);
     targets.extend(places.map(|(place, znode)| Target::with_acl(&place.path, &znode.stat)));
+
     let pending = (fs.committer.begin_rename().await, raise_barriers(fs, &sources, other));
     let Some(stats) = fs.tree.rename(&operations, &targets, None).await? else { return Ok(false) };
+
     drop_outdated_source(fs, one, other, first);
     drop_outdated_source(fs, other, one, second);
     for ((path, acl), znode) in new_acls(&operations).zip(&mut znodes) {
@@ -61,6 +65,7 @@ pub(super) async fn try_exchange(fs: &Filesystem, one: &Name, other: &Name) -> R
         move_files(fs, &place.path, moved, &stats);
     }
     drop(pending);
+
     for ((place, moved), znode) in arrivals.into_iter().zip(&znodes).filter(|_| keeps_znodes) {
         store_moved(fs, place, &znode.stat, moved).await;
     }

@@ -28,11 +28,13 @@ pub(crate) async fn make_ordinary(fs: &Filesystem, thread: u32, file: &Inode) ->
 async fn try_recreate(fs: &Filesystem, thread: u32, file: &Inode, place: &Name) -> Result<()> {
     let sources = place.read(fs, Shape::File).await.unless(ErrorCode::NoNode)?.flatten();
     let Some(mut sources) = sources.filter(|all| file.is(&all[0].stat)) else { return Ok(()) };
+
     let path = &*place.path;
     let targets = [Target::with_acl(path, &sources[0].stat)];
     area::set_ordinary(&mut sources[0]);
     let mut operations = checked(move_subtree(&sources, path, None, renamer(fs)), &sources)?;
     operations.reverse();
+
     let _pending = (fs.committer.begin_rename().await, raise_barriers(fs, &sources, place));
     let recreation = async {
         let stats = fs.tree.rename(&operations, &targets, Some((&sources[0], path))).await?;

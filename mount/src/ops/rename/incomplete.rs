@@ -25,12 +25,14 @@ pub(super) async fn guard<F: Future<Output = Result<()>>>(
         found = find(fs, to).await?;
     }
     let Some(file) = found else { return rename(kind).await };
+
     let refusal = || {
         fs.committer.report_refused_rename(file.path.clone());
         let reason = "data written to this file was lost, so it may not replace another (write it \
                       again, or remove it)";
         Failure::explained(Errno::EIO, &file.path, reason)
     };
+
     if kind == RenameKind::Exchange || to.1.to_str().is_some_and(naming::has_suffix) {
         return Err(refusal());
     }

@@ -46,6 +46,7 @@ pub(super) async fn try_move(
         fs.locks.check_not_late(caller.thread, &to.path, &found.stat).await?;
         replaced = Some(Target::new(&*to.path, &found.stat));
     }
+
     let sources = std::slice::from_ref(&source);
     let operations = checked(move_subtree(sources, &to.path, None, renamer(fs)), sources)?;
     let mut acl = new_acls(&operations).next().map(|(_, acl)| acl.to_vec()).unwrap_or_default();
@@ -58,17 +59,20 @@ pub(super) async fn try_move(
     let (mode, ttl_ms) = (suffix.create_mode(), suffix.time_to_live_ms());
     let new = CreateRequest::new(&to.path, source.data.clone(), acl, mode, ttl_ms);
     let lineage = lock_znode::lineage(fs, caller.thread, suffix).await;
+
     let pending = (fs.committer.begin_rename().await, raise_barriers(fs, sources, to));
     let asked = fs.cache.moment();
     let created = match send(fs, caller, [from, to], &source, &new, replaced).await {
         Err(failure) if failure.code().is_some_and(is_conflict) => return Ok(false),
         created => created?,
     };
+
     // The kernel gives the dentry with the suffix to the source's inode, so expire it.
     fs.cache.lock().drop_source(from.dentry(), to.dentry(), false);
     let Some((path, stat)) = created else { return Ok(true) };
     let is_current = record_created(fs, asked, to, (&path, stat), &new)?;
     drop(pending);
+
     let znode = NewZnode {
         requested: to.path.clone(),
         path,
@@ -125,6 +129,7 @@ async fn send(
 ) -> Result<Option<(String, Stat)>> {
     let replaces = replaced.is_some();
     let targets = targets_of([from, to], std::slice::from_ref(source), replaced);
+
     let (mut created, mut old) = (None, None);
     let creation = Box::pin(async {
         created = fs.tree.create_from(source, new, replaces, &targets).await?;
@@ -137,6 +142,7 @@ async fn send(
         old = fs.locks.remove(caller.thread, &to.path, false, creation).await?;
         Ok(())
     };
+
     let moved = fs.locks.remove(caller.thread, &from.path, false, replacement).await?;
     for lock in moved.into_iter().chain(old) {
         fs.committer.end_lock(&lock).await;
