@@ -237,7 +237,7 @@ impl Drop for CloseOnDrop {
 impl Client {
     /// Opens a session and waits until it is established. Fails with [`Error::NoServer`] if no
     /// server can be reached within the connect timeout, and with [`Error::AuthFailed`] if a
-    /// credential is rejected.
+    /// credential is rejected. Dropping the future ends the attempt.
     pub async fn connect(servers: &ConnectString, options: ClientOptions) -> Result<Client, Error> {
         Client::connect_with_sink(servers, options, |_: Delivery<'_>| {}).await
     }

@@ -89,6 +89,10 @@ fn version_code(version: Option<i32>) -> i32 {
 
 /// Operations on znodes and sessions. Each request is sent when its method is called, not when the
 /// result is awaited, so requests take effect in the order of the calls.
+///
+/// Dropping a future does not cancel its request. After an expiry, requests fail with
+/// [`Error::SessionExpired`], unless the client [renews](crate::ClientOptions::renew_session) its
+/// session.
 pub trait Operations {
     /// The future for the result of a request.
     type Pending: Future<Output = Result<Reply, Error>> + Send + Unpin + 'static;
@@ -101,6 +105,12 @@ pub trait Operations {
 
     /// Returns whether the session presents credentials or a certificate.
     fn has_identity(&self) -> bool {
+        false
+    }
+
+    /// Returns whether all further requests fail: the client is closed, or its session has ended and
+    /// is not renewed. Recipes then stop retrying, so a wrapper of a client should forward this.
+    fn has_ended(&self) -> bool {
         false
     }
 
@@ -324,11 +334,15 @@ impl Operations for Client {
     fn has_identity(&self) -> bool {
         self.shared.has_identity
     }
+
+    fn has_ended(&self) -> bool {
+        self.shared.request_queue.final_error().is_some()
+    }
 }
 
 impl Client {
     /// Returns [`Error::MissingChroot`] if the chroot does not exist. `servers` must be those
-    /// passed to [`connect`](Self::connect).
+    /// passed to [`connect`](Self::connect). Cancel-safe; fails if the client has ended.
     pub async fn check_chroot(&self, servers: &ConnectString) -> Result<(), Error> {
         let Some(chroot) = servers.chroot.clone() else { return Ok(()) };
         if self.exists("/", false).await?.is_some() {
@@ -341,7 +355,8 @@ impl Client {
     /// Closes the session, which deletes its ephemeral znodes. Requests submitted before are
     /// completed first; later ones fail with [`Error::Closed`].
     ///
-    /// Fails if no server can be reached; the session then expires after its timeout.
+    /// Fails if no server can be reached; the session then expires after its timeout. Dropping the
+    /// future does not cancel the request.
     pub fn close(&self) -> impl Future<Output = Result<(), Error>> + Send + 'static + use<> {
         let pending = self.shared.request_queue.close();
         async move {

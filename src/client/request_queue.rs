@@ -175,6 +175,11 @@ impl RequestQueue {
         self.lock().closed.get_or_insert(error);
     }
 
+    /// Returns the error with which all further requests fail.
+    pub(crate) fn final_error(&self) -> Option<Error> {
+        self.lock().closed.clone()
+    }
+
     /// Waits until the queue may have requests.
     pub(crate) async fn submitted(&self) {
         self.submitted.notified().await;

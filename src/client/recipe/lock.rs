@@ -6,9 +6,14 @@
 //! If the reply to its creation is lost, the contender is searched for after a `sync`. Without the
 //! `sync`, a lagging server could hide it, and a second contender would wait for the first one
 //! forever.
+//!
+//! These are the parts of [`Client::lock`](crate::Client::lock), which most programs should use: a
+//! [`LockTicket`] does not warn a holder that is cut off before the next one starts.
 
 mod access;
+mod cleanup;
 mod pipelined;
+mod time_limit;
 
 use std::future::Future;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -17,23 +22,26 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::contender::{self, Contender, LockMode};
 use super::event_hub::EventHub;
 use crate::operations::if_exists;
 use crate::stat::Stat;
-use crate::wire::{CreateMode, ErrorCode};
+use crate::wire::{CreateMode, ErrorCode, OpCode};
 use crate::zxid::SessionId;
 use crate::{Acl, path};
 use crate::{Error, Operations};
+pub(super) use cleanup::Cleanup;
 #[doc(hidden)]
 pub use pipelined::FirstListing;
+pub(super) use time_limit::TimeLimited;
 
 /// The pause before retrying a request after an outage.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Our contender in the queue of a lock. It exists until [`leave`] deletes it or its session ends.
+/// Dropping the ticket releases nothing.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct LockTicket {
     /// The path of its znode.
@@ -77,11 +85,13 @@ pub enum LockError {
     Client(#[from] Error),
 }
 
-/// A request to enter a queue that has been sent.
+/// A request to enter a queue that has been sent. Dropping it deletes the contender in the
+/// background.
 pub struct Entering<F> {
     created: F,
     prefix: String,
     mode: LockMode,
+    cleanup: Cleanup,
 }
 
 /// The queue of one lock.
@@ -124,28 +134,63 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
     /// Waits in the queue until the lock is held. If `cancelled` resolves first, leaves the queue
     /// and returns [`LockError::Held`]. If `cancelled` is ready from the start, makes one attempt
     /// without waiting. Does not retry failed requests.
+    ///
+    /// If the servers are silent, fails with [`Error::TimedOut`] about a second after `cancelled`,
+    /// but not within the first three seconds. Also fails if the session ends. Dropping the future
+    /// leaves the queue.
     pub async fn acquire(
         &self,
         mode: LockMode,
         cancelled: impl Future<Output = ()>,
     ) -> Result<LockTicket, LockError> {
+        let (service, started) = (TimeLimited::new(self.service.clone()), Instant::now());
+        let LockQueue { events, path, identifier, limit, is_container, .. } = self.clone();
+        let queue = LockQueue { service, events, path, identifier, limit, is_container };
+
+        let attempt = queue.attempt(mode, queue.service.due());
+        queue.service.run(attempt, cancelled).await.unwrap_or_else(|| {
+            Err(LockError::Client(Error::TimedOut {
+                operation: OpCode::Create,
+                path: self.path.clone(),
+                waited: started.elapsed(),
+                reason: "the wait for the lock was cancelled".into(),
+            }))
+        })
+    }
+
+    /// Like [`acquire`](Self::acquire), but waits for each reply as long as the client does.
+    pub(super) async fn attempt(
+        &self,
+        mode: LockMode,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<LockTicket, LockError> {
         let ticket = self.entered(self.enter(mode), || false).await?;
+        let cleanup = leave_on_drop(self.service.clone(), ticket.clone());
         let position = tokio::select! {
             // Check the position first: the lock may be free although `cancelled` is ready.
             biased;
             position = self.wait_in_session(&ticket) => position,
             () = cancelled => self.position(&ticket, None).await,
         };
+
         let path = self.path.clone();
         let error = match position {
-            Ok(QueuePosition::Holds) => return Ok(ticket),
-            Ok(QueuePosition::Deleted) => return Err(LockError::ContenderDeleted { path }),
+            Ok(QueuePosition::Holds) => {
+                cleanup.disarm();
+                return Ok(ticket);
+            }
+            Ok(QueuePosition::Deleted) => {
+                cleanup.disarm();
+                return Err(LockError::ContenderDeleted { path });
+            }
             Ok(QueuePosition::WaitsFor(_)) => match self.holder().await {
                 Ok(holder) => LockError::Held { path, holder },
                 Err(error) => error.into(),
             },
             Err(error) => error.into(),
         };
+
+        cleanup.disarm();
         leave(&self.service, ticket).await;
         Err(error)
     }
@@ -166,7 +211,12 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
         mode: LockMode,
     ) -> Entering<impl Future<Output = Result<LockTicket, Error>> + Send + use<S>> {
         let prefix = mode.name_prefix(random_id());
-        Entering { created: self.create(&prefix, mode), prefix, mode }
+        Entering {
+            created: self.create(&prefix, mode),
+            cleanup: self.abandon_on_drop(&prefix),
+            prefix,
+            mode,
+        }
     }
 
     fn create(
@@ -187,7 +237,8 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
     }
 
     /// Waits until the requested contender exists. Creates the queue if it is missing. Retries
-    /// during outages while `is_wanted` returns true.
+    /// during outages while `is_wanted` returns true, unless the client [has
+    /// ended](Operations::has_ended). Dropping the future deletes the contender in the background.
     pub async fn entered<F>(
         &self,
         entering: Entering<F>,
@@ -196,36 +247,40 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
     where
         F: Future<Output = Result<LockTicket, Error>>,
     {
-        let Entering { created, prefix, mode } = entering;
+        let Entering { created, prefix, mode, cleanup } = entering;
         let mut created = created.await;
-        loop {
+        let result = loop {
             let session = self.service.session_id();
             match created {
                 Err(error) if error.code() == Some(ErrorCode::NoNode) => {
                     match self.create_queue().await {
-                        Err(error) if error.is_outage() && is_wanted() => {
+                        Ok(()) => {}
+                        Err(error) if self.may_retry(&error) && is_wanted() => {
                             self.service.sleep(RETRY_INTERVAL).await;
                         }
-                        result => result?,
+                        Err(error) => break Err(error),
                     }
                 }
                 Err(error) if error.is_outcome_unknown() => {
-                    match self.find_contender(&prefix, session, &is_wanted).await {
-                        Ok(Some(ticket)) => return Ok(ticket),
-                        Ok(None) => {}
-                        Err(error) => {
-                            self.abandon(prefix, session);
-                            return Err(error);
-                        }
+                    // After an error, `cleanup` continues the search.
+                    if let Some(ticket) = self.find_contender(&prefix, session, &is_wanted).await? {
+                        break Ok(ticket);
                     }
                 }
-                Err(error) if error.is_outage() && is_wanted() => {
+                Err(error) if self.may_retry(&error) && is_wanted() => {
                     self.service.sleep(RETRY_INTERVAL).await;
                 }
-                created => return created,
+                created => break created,
             }
             created = self.create(&prefix, mode).await;
-        }
+        };
+
+        cleanup.disarm();
+        result
+    }
+
+    fn may_retry(&self, error: &Error) -> bool {
+        error.is_outage() && !self.service.has_ended()
     }
 
     /// Searches for a contender of `session` after the reply to its creation was lost. Retries
@@ -259,15 +314,21 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
         Ok(None)
     }
 
-    /// Deletes a contender in the background if it exists, after the reply to its creation was
-    /// lost.
-    fn abandon(&self, prefix: String, session: SessionId) {
-        let queue = self.clone();
-        tokio::spawn(async move {
-            if let Ok(Some(ticket)) = queue.find_contender(&prefix, session, &|| true).await {
-                leave(&queue.service, ticket).await;
+    /// Returns the cleanup for a contender whose full name is not known yet.
+    fn abandon_on_drop(&self, prefix: &str) -> Cleanup {
+        let (queue, prefix) = (self.clone(), prefix.to_owned());
+        Cleanup::new(|| async move {
+            loop {
+                let session = queue.service.session_id();
+                if let Ok(Some(ticket)) = queue.find_contender(&prefix, session, &|| true).await {
+                    leave(&queue.service, ticket).await;
+                }
+                // A creation that is requested between two sessions is sent in the new one.
+                if queue.service.session_id() == session {
+                    return;
+                }
             }
-        });
+        })
     }
 
     /// Returns the names in the queue after a sync with the leader.
@@ -319,6 +380,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
     }
 
     /// Returns the position of a contender. `ignored` is another contender of the same owner.
+    /// Cancel-safe. After an expiry it fails, or returns [`QueuePosition::Deleted`] in a new session.
     pub async fn position(
         &self,
         own: &LockTicket,
@@ -380,7 +442,10 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
     }
 
     /// Waits until a contender holds the lock. Replaces the contender if its session ends or
-    /// another client deletes it. Retries during outages without limit.
+    /// another client deletes it. Retries during outages without limit, and fails once the client
+    /// [has ended](Operations::has_ended).
+    ///
+    /// If the future is dropped, `own` keeps its place: wait again, or pass it to [`leave`].
     pub async fn wait(&self, own: &mut LockTicket) -> Result<(), Error> {
         self.wait_and_report(own, |_| {}).await
     }
@@ -395,46 +460,42 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
             report(own);
             let result = match self.wait_in_session(own).await {
                 Ok(QueuePosition::Deleted) => {
-                    self.enter_again(own.mode).await.map(|new| *own = new)
+                    self.entered(self.enter(own.mode), || true).await.map(|new| *own = new)
                 }
                 Ok(_) => return Ok(()),
                 Err(error) => Err(error),
             };
             match result {
                 Ok(()) => {}
-                Err(error) if error.is_outage() => self.service.sleep(RETRY_INTERVAL).await,
+                Err(error) if self.may_retry(&error) => self.service.sleep(RETRY_INTERVAL).await,
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Enters the queue again. If this is cancelled, a background task deletes the new contender.
-    async fn enter_again(&self, mode: LockMode) -> Result<LockTicket, Error> {
-        let (entered, result) = oneshot::channel();
-        let (queue, entering) = (self.clone(), self.enter(mode));
-        tokio::spawn(async move {
-            let ticket = queue.entered(entering, || !entered.is_closed()).await;
-            if let Err(Ok(unwanted)) = entered.send(ticket) {
-                leave(&queue.service, unwanted).await;
-            }
-        });
-        // The task ends without a result only when the runtime shuts down.
-        result.await.unwrap_or(Err(Error::Closed))
-    }
-
-    /// Returns true if the contender is deleted. Otherwise waits for an event on it and returns
-    /// false, so that the caller asks again. Also returns false during outages.
+    /// Returns true if the contender is deleted, or its session has ended. Otherwise waits for an
+    /// event on it and returns false, so that the caller asks again. Cancel-safe.
+    ///
+    /// Also returns false during outages, in which another client may get the lock.
+    /// [`LockGuard::lost`](super::LockGuard::lost) warns before that.
     pub async fn is_deleted(&self, ticket: &LockTicket) -> bool {
-        let event = self.events.next_event(&ticket.contender);
-        match watch_if_exists(&self.service, &ticket.contender).await {
-            Ok(Some(_)) => {
-                let _ = event.await;
-                false
-            }
-            Ok(None) => true,
-            Err(_) => {
-                self.service.sleep(RETRY_INTERVAL).await;
-                false
+        let is_own = self.service.session_id() == ticket.session;
+        loop {
+            let event = self.events.next_event(&ticket.contender);
+            match watch_if_exists(&self.service, &ticket.contender).await {
+                Ok(None) => return true,
+                _ if is_own && self.service.session_id() != ticket.session => return true,
+                Err(Error::SessionExpired) if is_own => return true,
+                // The event fails if the session ends. The next request then reports that.
+                Ok(Some(_)) => {
+                    if event.await.is_ok() {
+                        return false;
+                    }
+                }
+                Err(_) => {
+                    self.service.sleep(RETRY_INTERVAL).await;
+                    return self.service.has_ended();
+                }
             }
         }
     }
@@ -475,39 +536,65 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
 }
 
 /// Deletes a contender, which releases the lock. During an outage, continues to retry in the
-/// background.
+/// background; so it does if the future is dropped after its first poll. Does nothing if the
+/// session has ended.
 pub async fn leave<S>(service: &S, ticket: LockTicket)
 where
     S: Operations + Clone + Send + Sync + 'static,
 {
-    if !try_leave(service, &ticket).await {
-        let service = service.clone();
-        tokio::spawn(async move {
-            while !try_leave(&service, &ticket).await {
-                service.sleep(RETRY_INTERVAL).await;
-            }
-        });
+    let first = try_leave(service, &ticket);
+    let service = service.clone();
+    let retries = Cleanup::new(|| keep_leaving(service, ticket));
+    if first.await {
+        retries.disarm();
     }
 }
 
-/// Tries to delete a contender. Returns false if the caller must retry.
-async fn try_leave(service: &impl Operations, ticket: &LockTicket) -> bool {
-    if service.session_id() != ticket.session {
-        return true;
+/// Returns the cleanup for a contender. The drop itself sends the deletion, so that the session's
+/// next attempt does not find the contender.
+pub(super) fn leave_on_drop<S>(service: S, ticket: LockTicket) -> Cleanup
+where
+    S: Operations + Send + Sync + 'static,
+{
+    Cleanup::new(|| {
+        let first = try_leave(&service, &ticket);
+        async {
+            if !first.await {
+                keep_leaving(service, ticket).await;
+            }
+        }
+    })
+}
+
+async fn keep_leaving(service: impl Operations, ticket: LockTicket) {
+    while !try_leave(&service, &ticket).await {
+        service.sleep(RETRY_INTERVAL).await;
     }
-    match service.delete(&ticket.contender, None).await {
-        Ok(()) | Err(Error::SessionExpired | Error::Closed) => true,
-        Err(error) if error.code() == Some(ErrorCode::NoNode) => true,
-        Err(error) if error.is_outage() => false,
-        Err(error) => {
-            let contender = &ticket.contender;
-            tracing::error!(path = %contender, %error, "cannot release lock");
-            true
+}
+
+/// Sends the deletion of a contender at once. Returns false if the caller must retry.
+fn try_leave<S: Operations>(
+    service: &S,
+    ticket: &LockTicket,
+) -> impl Future<Output = bool> + Send + use<S> {
+    let contender = ticket.contender.clone();
+    let deleted =
+        (service.session_id() == ticket.session).then(|| service.delete(&contender, None));
+    async move {
+        let Some(deleted) = deleted else { return true };
+        match deleted.await {
+            Ok(()) | Err(Error::SessionExpired | Error::Closed) => true,
+            Err(error) if error.code() == Some(ErrorCode::NoNode) => true,
+            Err(error) if error.is_outage() => false,
+            Err(error) => {
+                tracing::error!(path = %contender, %error, "cannot release lock");
+                true
+            }
         }
     }
 }
 
-/// Returns the data of a contender, or its name if it has none.
+/// Returns the data of a contender, or its name if it has none or the read fails. Cancel-safe.
 pub async fn identifier(
     service: &impl Operations,
     lock_path: &str,
@@ -522,6 +609,8 @@ pub async fn identifier(
 /// Confirms with the leader that our session and its ephemeral znode exist, and sets a watch on the
 /// znode. Returns the znode's stat; `None` if another client has deleted it. The session cannot
 /// expire within its timeout after this request was sent.
+///
+/// Cancel-safe. After an expiry it fails, or returns `None` in a new session.
 pub async fn confirm(service: &impl Operations, ephemeral: &str) -> Result<Option<Stat>, Error> {
     let synced = service.sync(ephemeral);
     let stat = watch_if_exists(service, ephemeral).await;
@@ -548,7 +637,8 @@ pub async fn watch_if_exists(
 }
 
 /// Creates a persistent znode and its missing ancestors, with null data. In a tree that has reached
-/// `maxTreeBytes`, they become containers.
+/// `maxTreeBytes`, they become containers. If the future is dropped or the session ends, those
+/// created so far stay.
 pub async fn create_parents(service: &impl Operations, znode: &str) -> Result<(), Error> {
     for (slash, _) in znode.match_indices('/').skip(1).chain([(znode.len(), "")]) {
         if slash > 1 {

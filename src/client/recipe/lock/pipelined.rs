@@ -51,7 +51,10 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
             }
             Ok(ticket)
         };
-        (Entering { created, prefix, mode }, FirstListing(listing))
+        (
+            Entering { created, cleanup: self.abandon_on_drop(&prefix), prefix, mode },
+            FirstListing(listing),
+        )
     }
 
     /// Like [`position`](Self::position), for the contender that [`entered`](Self::entered) has
