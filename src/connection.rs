@@ -8,8 +8,9 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use crate::Credential;
+use crate::client::config_file::Identity;
 use crate::client::{ClientOptions, JUTE_MAXBUFFER};
-use crate::tls::{ClientFiles, ClientTls, KeyPassword};
+use crate::tls::ClientTls;
 
 pub use config::{CONFIG_DEFAULT, CONFIG_VARIABLE, ClientConfig};
 
@@ -17,12 +18,6 @@ pub use config::{CONFIG_DEFAULT, CONFIG_VARIABLE, ClientConfig};
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct SettingError(String);
-
-impl SettingError {
-    fn new(reason: impl ToString) -> SettingError {
-        SettingError(reason.to_string())
-    }
-}
 
 /// The options of every command that opens a session, except for the list of servers.
 #[derive(Clone, Debug, clap::Args)]
@@ -125,31 +120,20 @@ impl IdentityFiles {
         }
     }
 
-    /// Takes the missing files from `defaults`.
-    fn fill(&mut self, defaults: IdentityFiles) {
-        self.credentials = self.credentials.take().or(defaults.credentials);
-        self.tls_ca = self.tls_ca.take().or(defaults.tls_ca);
-        // A key and its password belong to one certificate.
-        if self.tls_cert.is_none() {
-            self.tls_cert = defaults.tls_cert;
-            self.tls_key = self.tls_key.take().or(defaults.tls_key);
-            self.tls_password_file = self.tls_password_file.take().or(defaults.tls_password_file);
-        }
+    fn identity(&self) -> Identity {
+        let IdentityFiles { credentials, tls_ca, tls_cert, tls_key, tls_password_file } =
+            self.clone();
+        Identity { credentials, tls_ca, tls_cert, tls_key, tls_password_file }
     }
 
     /// Reads the file of credentials, if there is one.
     pub fn read_credentials(&self) -> Result<Vec<Credential>, SettingError> {
-        let Some(file) = &self.credentials else { return Ok(Vec::new()) };
-        Credential::read_file(file).map_err(SettingError::new)
+        self.identity().read_credentials().map_err(SettingError)
     }
 
     /// Loads the certificates; `None` without TLS.
     pub fn load_tls(&self) -> Result<Option<ClientTls>, SettingError> {
-        let files = ClientFiles::new(&self.tls_ca, &self.tls_cert, &self.tls_key);
-        let files = files.map_err(SettingError::new)?;
-        let password = self.tls_password_file.clone();
-        let load = |files| ClientTls::load_with_password(files, password.map(KeyPassword::File));
-        files.map(load).transpose().map_err(SettingError::new)
+        self.identity().load_tls().map_err(SettingError)
     }
 
     /// Returns the environment variables that pass the certificates on to a child `znode`.

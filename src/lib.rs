@@ -13,8 +13,6 @@ pub mod calendar;
 #[doc(hidden)]
 pub mod connection;
 #[doc(hidden)]
-pub mod credential;
-#[doc(hidden)]
 pub mod difference;
 #[doc(hidden)]
 pub mod duration;
@@ -32,7 +30,7 @@ pub mod program;
 pub mod subtree;
 
 #[doc(hidden)]
-pub use client::{escape, text_file};
+pub use client::{credential, escape, text_file};
 pub use client::{recipe, tls, wire};
 #[doc(hidden)]
 pub use credential::{Credential, CredentialsError};

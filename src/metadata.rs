@@ -6,6 +6,8 @@
 //! those of a copy start again. So every tool that copies ACLs passes them through [`for_copy`] or
 //! [`for_import`] if it creates the znode, and through [`replacing`] if that exists.
 
+pub use crate::recipe::place::{TTL_LOCK_MARK, has_ttl_lock_mark, is_entry};
+pub use crate::recipe::subtree::is_acl_pin;
 use crate::wire::filter::MARKER_PREFIX;
 use crate::wire::role::rule;
 use crate::{Acl, Permissions, Stat, Zxid};
@@ -27,17 +29,6 @@ const MARKS: [&str; 4] = [CREATED, "lock", "holder", "interim"];
 /// it in a `chmod`.
 const LOCK_AREA: &str = "xattr.user.znode.locks=1";
 
-/// The field of a znode that a mount has created exclusively with a time to live, as in
-/// `mkdir lock@ttl=1h`. The protocol does not show that a znode has one.
-pub const TTL_LOCK_MARK: &str = "lock=ttl";
-
-/// Returns whether an entry is the one with metadata. It grants nothing.
-pub fn is_entry(entry: &Acl) -> bool {
-    entry.scheme == SCHEME
-        && entry.id.starts_with(PREFIX)
-        && entry.permissions == Permissions::default()
-}
-
 /// Returns the stored file type and permissions, as in `st_mode`.
 pub fn mode(acl: &[Acl]) -> Option<u32> {
     u32::from_str_radix(Fields::of(acl).get("mode")?, 8).ok()
@@ -57,11 +48,6 @@ pub fn was_created_open(acl: &[Acl]) -> bool {
 /// Returns whether mounts show the znode as a symbolic link, unless it has children.
 pub fn is_link(acl: &[Acl]) -> bool {
     mode(acl).is_some_and(|mode| mode & libc::S_IFMT == libc::S_IFLNK)
-}
-
-/// Returns whether the ACL has the [`TTL_LOCK_MARK`].
-pub fn has_ttl_lock_mark(acl: &[Acl]) -> bool {
-    Fields::of(acl).0.contains(&TTL_LOCK_MARK)
 }
 
 /// Returns whether mounts treat exclusive creations in the directory with this ACL as locks.
@@ -89,13 +75,6 @@ pub const HOLDER_ELSEWHERE: &str = "-";
 /// Returns the znode that names the holder of the lock with this czxid.
 pub fn holder_path(czxid: Zxid) -> String {
     format!("{MARKER_PREFIX}holder-{:x}", czxid.0)
-}
-
-/// Returns whether an absolute path is that of a *pin*: an empty znode with which a mount keeps an
-/// ACL in use on Apache ZooKeeper. A pin has that ACL, so it may be unreadable.
-pub fn is_acl_pin(path: &str) -> bool {
-    let name = path.strip_prefix(MARKER_PREFIX);
-    name.is_some_and(|name| name.starts_with("acl-") || name.contains("-acl-"))
 }
 
 /// Returns the ACL of a symbolic link that is open to everyone.

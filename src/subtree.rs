@@ -17,11 +17,8 @@ mod plan;
 pub mod quota;
 pub mod read;
 mod review;
-pub mod walk;
 mod writer;
 mod writes;
-
-use std::collections::VecDeque;
 
 pub use archive::{Archive, Entry, Original, Value};
 pub use author::is_masked;
@@ -30,10 +27,8 @@ pub use writer::{Checked, Writer};
 
 pub use crate::client::if_exists;
 use crate::client::{Client, Error};
+pub use crate::recipe::subtree::{WINDOW, absolute, ancestry, pipeline, walk};
 use crate::{ErrorCode, path};
-
-/// The greatest number of znodes with requests in flight.
-pub const WINDOW: usize = 500;
 
 /// The reason why a subtree cannot be written.
 #[derive(Debug, thiserror::Error)]
@@ -81,33 +76,4 @@ pub fn is_reserved(client: &Client, top: &str, path: &str) -> bool {
 /// Returns whether a client's certificate names a role, so that rules decide what it may do.
 pub fn has_role(tls: Option<&crate::tls::ClientTls>) -> bool {
     tls.is_some_and(|tls| tls.certificates().first().and_then(crate::tls::role_of).is_some())
-}
-
-/// Returns the path that servers and backups have for a path below `chroot`.
-pub fn absolute(chroot: Option<&str>, path: &str) -> String {
-    match chroot {
-        Some(chroot) if path == "/" => chroot.into(),
-        _ => [chroot.unwrap_or_default(), path].concat(),
-    }
-}
-
-/// Returns a path and its ancestors.
-pub fn ancestry(path: &str) -> impl Iterator<Item = &str> {
-    std::iter::successors(Some(path), |path| path::parent(path))
-}
-
-/// Sends a request for each item, [`WINDOW`] at a time, and passes the results on in order until
-/// `receive` fails.
-pub async fn pipeline<T, F: Future, E>(
-    items: impl IntoIterator<Item = T>,
-    mut send: impl FnMut(&T) -> F,
-    mut receive: impl FnMut(T, F::Output) -> Result<(), E>,
-) -> Result<(), E> {
-    let (mut items, mut sent) = (items.into_iter(), VecDeque::new());
-    loop {
-        let room = WINDOW - sent.len();
-        sent.extend(items.by_ref().take(room).map(|item| (send(&item), item)));
-        let Some((reply, item)) = sent.pop_front() else { return Ok(()) };
-        receive(item, reply.await)?;
-    }
 }

@@ -65,7 +65,7 @@ install_needs() {
     debian_packages "${packages[@]}"
 
     if any '^(third_party_clients|coordination::locks)::'; then client_programs; fi
-    if any 'kazoo|^(ensemble::(faults::read_only|membership::reconfig)|production::setup::running)::'; then
+    if any 'kazoo|^(coordination::library::locks|ensemble::(faults::read_only|membership::reconfig)|production::setup::running)::'; then
         python_packages kazoo==2.10.0
     fi
     if any '^(inotify::programs|locks::libraries)::'; then python_packages watchdog==6.0.0 filelock==4.7.0 portalocker==4.5.0; fi
@@ -74,6 +74,6 @@ install_needs() {
     if any '::pjdfstest::'; then cargo_tool pjdfstest 0.2.2; fi
     if any '::fsx::'; then cargo_tool fsx 0.3.2; fi
     if any '^chaos::'; then build_for_tests --example znoded_with_mutation; fi
-    if any '^coordination::library::'; then build_for_tests --example lock --example watch; fi
+    if any '^coordination::library::'; then build_for_tests --example={barrier,lock,queue,service,watch}; fi
     if any 'last_release|upgrade_(and|keeps)|in_an_upgrade|a_rollback|warm_again'; then find_last_release; fi
 }

@@ -3,7 +3,6 @@
 
 pub mod child;
 pub mod held_lock;
-mod lease;
 mod process_tree;
 pub mod rerun;
 pub mod signals;

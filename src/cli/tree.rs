@@ -13,22 +13,18 @@ pub mod import;
 pub mod locks;
 pub mod mounts;
 pub mod quota;
-pub mod remove;
 pub mod rules;
 pub mod sizes;
 pub mod text;
 
 use znodefs::ErrorCode;
-use znodefs::client::Client;
+#[cfg(feature = "web")]
+pub use znodefs::recipe::subtree::is_marker;
+pub use znodefs::recipe::subtree::remove;
 pub use znodefs::subtree::{ancestry, if_exists, is_reserved, pipeline, read, walk};
 
 use super::failure::{Failure, no_node_hint, print_message};
 use walk::{TreeWalk, Visit};
-
-/// Returns whether a znode is one that a mount sets with each of its changes.
-pub fn is_marker(client: &Client, znode: &str) -> bool {
-    client.chroot().is_none() && znode.starts_with(znodefs::wire::filter::MARKER_PREFIX)
-}
 
 /// Like [`TreeWalk::next`], but continues after unreadable znodes. Keeps the last such
 /// failure in `unreadable`, which sets the exit code, and prints the earlier ones.

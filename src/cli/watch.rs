@@ -1,5 +1,4 @@
-//! Reports each change of a znode or subtree once, also across outages. [`change_stream`] talks to
-//! the servers; [`watched_tree`] finds the differences, without I/O.
+//! The changes of a znode or subtree, as commands use them. Start with [`change_stream`].
 
 pub mod change_batch;
 pub mod change_stream;

@@ -177,6 +177,7 @@ impl SessionHandler<Completion> for DeliveryHandler {
                 status.last_event_zxid.fetch_max(zxid.0, Ordering::Relaxed);
             }
         }
+        self.shared.notify_recipes(delivery);
         self.sink.deliver(delivery);
     }
 
@@ -207,6 +208,7 @@ impl Drop for ConnectionDriver {
         }
         self.shared.request_queue.reject_all(Error::Closed);
         while self.shared.request_queue.take().is_some() {}
+        self.shared.notify_recipes(Delivery::State(SessionState::Closed));
     }
 }
 

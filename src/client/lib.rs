@@ -1,8 +1,69 @@
-//! An asynchronous ZooKeeper client. It pipelines requests on one connection, moves its session and
-//! watches to another server when the connection is lost, and can pass everything that servers send
-//! to a [`Sink`] in order.
+//! An asynchronous ZooKeeper client. It pipelines requests on one connection, and moves its session
+//! and watches to another server when the connection is lost.
 //!
-//! In the examples, `servers` is a connect string such as `"zk1:2181,zk2:2181/app"`.
+//! | to | call |
+//! |---|---|
+//! | connect | [`Client::connect_from_host_config`], or [`Client::connect`] with [`ClientOptions`] |
+//! | read and write | [`Operations`], [`Client::create_all`], [`Client::delete_all`] |
+//! | hold a lock | [`Client::lock`], [`Client::lock_file`] |
+//! | elect a leader | [`Client::elect`], [`Client::leader`], [`Client::watch_leader`] |
+//! | join a group | [`Client::register`] |
+//! | follow changes | [`Client::watch`], [`Client::watch_subtree`] |
+//!
+//! This crate and [`wire`] are the supported API of znodefs. Items that are hidden from this
+//! documentation exist only for its own programs.
+//!
+//! # Hold a lock
+//!
+//! ```
+//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let data = tempfile::tempdir()?;
+//! # let config = znodefs_server::ServerConfig::standalone(data.path(), "127.0.0.1:0".parse()?);
+//! # let server = znodefs_server::Server::start(config).await?;
+//! # let servers = server.address().to_string();
+//! # let client = znodefs_client::Client::connect(&servers.parse()?, Default::default()).await?;
+//! # async fn work(_: u64) -> std::io::Result<()> { Ok(()) }
+//! use std::time::Duration;
+//! use znodefs_client::recipe::RecipeError;
+//!
+//! let guard = client.lock("/locks/nightly").await?;
+//! tokio::select! {
+//!     result = work(guard.fencing_token()) => result?,
+//!     reason = guard.lost() => return Err(reason.into()),
+//! }
+//!
+//! let second = client.lock("/locks/nightly").with_max_wait(Duration::ZERO).await;
+//! assert!(matches!(second, Err(RecipeError::Held { .. })));
+//! // Dropping the guard releases the lock too, without waiting for the reply.
+//! guard.release().await;
+//! # server.stop().await; Ok(()) }
+//! ```
+//!
+//! # Follow the members of a group
+//!
+//! ```
+//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let data = tempfile::tempdir()?;
+//! # let config = znodefs_server::ServerConfig::standalone(data.path(), "127.0.0.1:0".parse()?);
+//! # let server = znodefs_server::Server::start(config).await?;
+//! # let servers = server.address().to_string();
+//! # let client = znodefs_client::Client::connect(&servers.parse()?, Default::default()).await?;
+//! use znodefs_client::recipe::WatchItem;
+//!
+//! let mut changes = client.watch_subtree("/web").await?;
+//! let _registration = client.register("/web/one", Some("10.0.0.1:80".into())).await?;
+//! while let Some(item) = changes.next().await {
+//!     if let WatchItem::Change { kind, path, .. } = item? {
+//!         println!("{} {path}", kind.name());
+//! #       if path == "/web/one" { break; }
+//!     }
+//! }
+//! # server.stop().await; Ok(()) }
+//! ```
+//!
+//! # Read and write
+//!
+//! `servers` is a connect string such as `"zk1:2181,zk2:2181/app"`.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -21,40 +82,6 @@
 //! let (data, stat) = get.await?;
 //! assert_eq!((data.as_deref(), stat.version), (Some(&b"hi"[..]), 1));
 //! client.close().await?;
-//! # server.stop().await; Ok(()) }
-//! ```
-//!
-//! [`Operations`] has the requests, [`recipe`] locks and elections, and [`tls`] the certificates.
-//! This crate and [`wire`] are the supported API of znodefs. Items that are hidden from this
-//! documentation exist only for its own programs.
-//!
-//! # Watch a znode
-//!
-//! ```
-//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let data = tempfile::tempdir()?;
-//! # let config = znodefs_server::ServerConfig::standalone(data.path(), "127.0.0.1:0".parse()?);
-//! # let server = znodefs_server::Server::start(config).await?;
-//! # let servers = server.address().to_string();
-//! use znodefs_client::recipe::EventHub;
-//! use znodefs_client::{Acl, Client, ClientOptions, CreateMode, Operations};
-//!
-//! let events = EventHub::new();
-//! let options = ClientOptions::default();
-//! let client = Client::connect_with_sink(&servers.parse()?, options, events.clone()).await?;
-//! client.create("/color", Some("red".into()), Acl::open(), CreateMode::Persistent).await?;
-//!
-//! // Subscribe before the read that sets the watch, or the event can be missed.
-//! let changed = events.next_event("/color");
-//! client.get_data("/color", true).await?;
-//! client.set_data("/color", Some("green".into()), None).await?;
-//! # let limit = std::time::Duration::from_secs(60);
-//! # let changed = async { tokio::time::timeout(limit, changed).await.expect("an event") };
-//! changed.await?;
-//!
-//! // A watch fires once and carries no data: read again, which sets the next one.
-//! let (data, _) = client.get_data("/color", true).await?;
-//! assert_eq!(data, Some("green".into()));
 //! # server.stop().await; Ok(()) }
 //! ```
 //!
@@ -84,39 +111,6 @@
 //! assert_eq!(client.get_data("/host", false).await?.0, Some("db1".into()));
 //! # server.stop().await; Ok(()) }
 //! ```
-//!
-//! # Hold a lock
-//!
-//! ```
-//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let data = tempfile::tempdir()?;
-//! # let config = znodefs_server::ServerConfig::standalone(data.path(), "127.0.0.1:0".parse()?);
-//! # let server = znodefs_server::Server::start(config).await?;
-//! # let servers = server.address().to_string();
-//! use std::future::{pending, ready};
-//! use znodefs_client::recipe::{EventHub, LockError, LockMode, LockQueue, lock};
-//! use znodefs_client::{Client, ClientOptions};
-//!
-//! let events = EventHub::new();
-//! let options = ClientOptions::default();
-//! let client = Client::connect_with_sink(&servers.parse()?, options, events.clone()).await?;
-//! let [backup, cleanup] = ["backup", "cleanup"]
-//!     .map(|name| LockQueue::new(client.clone(), events.clone(), "/lock".into(), name.into()));
-//!
-//! // The second argument cancels the wait: `pending()` never does, and `ready(())` at once.
-//! let ticket = backup.acquire(LockMode::Exclusive, pending()).await?;
-//! let refused = cleanup.acquire(LockMode::Exclusive, ready(())).await;
-//! assert!(matches!(refused, Err(LockError::Held { holder, .. }) if holder == "backup"));
-//!
-//! // Dropping the ticket would not release the lock.
-//! lock::leave(&client, ticket).await;
-//! let ticket = cleanup.acquire(LockMode::Exclusive, ready(())).await?;
-//! lock::leave(&client, ticket).await;
-//! # server.stop().await; Ok(()) }
-//! ```
-//!
-//! A holder loses the lock when its session expires. To fence a write, put it into a transaction
-//! with a [`Request::Check`] of [`recipe::LockTicket::contender`].
 //!
 //! # Internals
 //!
@@ -156,8 +150,9 @@ mod tests;
 use znodefs_server as _;
 
 use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch as watch_channel;
@@ -171,7 +166,9 @@ pub use four_letter_word::four_letter_word;
 #[doc(hidden)]
 pub use offline::OfflineConnection;
 pub use operations::{Operations, ReplyFuture, if_exists, multi_records};
-pub use options::{ClientOptions, JUTE_MAXBUFFER};
+pub use options::{ClientOptions, ConnectError, HostConfig, JUTE_MAXBUFFER};
+#[doc(hidden)]
+pub use options::{config_file, credential};
 pub use request_queue::{PendingResponse, Reply};
 #[doc(hidden)]
 pub use ticket::SessionTicket;
@@ -204,6 +201,15 @@ struct ClientState {
     has_identity: bool,
     auth: Vec<(String, bytes::Bytes)>,
     tls: Option<tls::ClientTls>,
+    dispatcher: AssertUnwindSafe<OnceLock<recipe::Dispatcher>>,
+}
+
+impl ClientState {
+    fn notify_recipes(&self, delivery: Delivery<'_>) {
+        if let Some(dispatcher) = self.dispatcher.get() {
+            dispatcher.deliver(delivery);
+        }
+    }
 }
 
 /// Written by the connection task.
@@ -331,6 +337,7 @@ impl Client {
             has_identity,
             auth: options.auth.clone(),
             tls: options.tls.clone(),
+            dispatcher: Default::default(),
         });
         Client { shared: shared.clone(), _guard: Arc::new(CloseOnDrop(shared)) }
     }
@@ -352,7 +359,11 @@ impl Client {
     /// A failed multi is a successful reply whose [`MultiResult`](wire::MultiResult)s
     /// contain the error; [`Operations::multi`] returns an error instead.
     pub fn submit(&self, request: &Request<'_>) -> PendingResponse {
-        self.shared.request_queue.submit(request)
+        let pending = self.shared.request_queue.submit(request);
+        if let Some(dispatcher) = self.shared.dispatcher.get() {
+            dispatcher.inboxes.restore_watch(request, &self.shared.request_queue);
+        }
+        pending
     }
 
     /// Like [`submit`](Self::submit), but with absolute paths that ignore the chroot. Events of

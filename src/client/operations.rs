@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::error::Error;
-use super::{Client, ConnectString, PendingResponse, Reply};
+use super::{Client, ConnectString, Delivery, PendingResponse, Reply, SessionState};
 use crate::acl::Acl;
 use crate::stat::Stat;
 use crate::wire::request::CreateRequest;
@@ -359,6 +359,8 @@ impl Client {
     /// future does not cancel the request.
     pub fn close(&self) -> impl Future<Output = Result<(), Error>> + Send + 'static + use<> {
         let pending = self.shared.request_queue.close();
+        // The next holder of a lock may start before the reply arrives.
+        self.shared.notify_recipes(Delivery::State(SessionState::Closed));
         async move {
             match pending.await {
                 Ok(_) | Err(Error::Closed) => Ok(()),

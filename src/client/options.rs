@@ -1,4 +1,10 @@
-//! Options of a client.
+//! Options of a client. The folder reads them from the files of a host.
+
+#[doc(hidden)]
+pub mod config_file;
+#[doc(hidden)]
+pub mod credential;
+mod host_config;
 
 use std::time::Duration;
 
@@ -6,6 +12,7 @@ use bytes::Bytes;
 
 use crate::tls::ClientTls;
 use crate::wire::FRAME_LENGTH_MAX_DEFAULT;
+pub use host_config::{ConnectError, HostConfig};
 
 /// The environment variable for [`ClientOptions::frame_length_max`].
 pub const JUTE_MAXBUFFER: &str = "JUTE_MAXBUFFER";
@@ -23,7 +30,7 @@ pub struct ClientOptions {
     /// The requested session timeout; the server may grant a different one. Default 10 s.
     pub session_timeout: Duration,
     /// Credentials to present on every connection: scheme and credential, such as `digest` and
-    /// `user:password`.
+    /// `user:password`. The scheme `sasl` with `user:password` logs in with SASL DIGEST-MD5.
     pub auth: Vec<(String, Bytes)>,
     /// TLS; `None` to connect without it, the default.
     pub tls: Option<ClientTls>,

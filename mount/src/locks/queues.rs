@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use znodefs::ErrorCode;
 use znodefs::client::{Error, Operations};
 use znodefs::recipe::lock::{Entering, FirstListing, QueuePosition, leave};
-use znodefs::recipe::{LockMode, LockQueue, LockTicket};
+use znodefs::recipe::{LockMode, LockQueue, LockTicket, place};
 
 use super::registry::{Lock, Registry};
 use super::table::{LockKey, LockPlan, LockTable, Range, Unlocked};
@@ -23,7 +23,6 @@ use crate::caller::Caller;
 use crate::caller::signals::interrupted;
 use crate::failure::{Failure, Result, require};
 use crate::formats::{convert, v1};
-use crate::naming::{OWN_ZNODE, percent_encode};
 use crate::tree::Tree;
 use take_over::{TakeOverState, Waiter};
 
@@ -327,8 +326,7 @@ impl Queues {
 /// Returns the path of a file's queue, whose name is the file's percent-encoded path from the real
 /// root.
 fn lock_path(chroot: &str, znode_path: &str) -> String {
-    let below_chroot = if znode_path == "/" && !chroot.is_empty() { "" } else { znode_path };
-    format!("/{OWN_ZNODE}/locks/{}", percent_encode([chroot, below_chroot].concat().as_bytes()))
+    place::queue_of_file(Some(chroot).filter(|chroot| !chroot.is_empty()), znode_path)
 }
 
 /// An attempt to acquire a lock.

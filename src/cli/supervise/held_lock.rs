@@ -1,29 +1,28 @@
 //! Acquires a lock and runs a command while holding it: the common part of `znode lock` and `znode
 //! elect`.
 //!
-//! The queue is [`LockQueue`]. While the command runs, [`HeldLock`] renews the lease of its
-//! [`Watchdog`], which ends the command before the session can expire.
+//! While the command runs, [`HeldLock`] passes each lease of its [`LockGuard`] to a [`Watchdog`],
+//! which ends the command before the session can expire.
 
 use std::ffi::OsString;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
-use znodefs::client::{Client, Error};
-use znodefs::recipe::lock::{self, LockError};
-use znodefs::recipe::{EventHub, LockMode, LockQueue};
-use znodefs::{ErrorCode, Zxid};
+use znodefs::ErrorCode;
+use znodefs::client::{Client, Delivery};
+use znodefs::recipe::lease::Renewal;
+use znodefs::recipe::{
+    LockError, LockGuard, LockMode, LockRequest, RecipeError, boot_time, holder_name,
+};
 
 use super::child::{ChildCommand, ChildExit, CommandLine};
-use super::lease::Lease;
 use super::signals::Signals;
 use super::sleep_until;
-use super::watchdog::{Escalation, Watchdog, boot_time};
+use super::watchdog::{Escalation, Watchdog};
 use crate::cli::connector::{Connector, close};
 use crate::cli::failure::{Failure, print_message};
-use crate::cli::tree::locks::place;
 
 /// Extra time after the deadline for the last answer to arrive.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
@@ -49,15 +48,8 @@ pub enum Acquisition {
 /// A lock that is held as long as its session lives.
 pub struct HeldLock {
     client: Client,
-    hub: EventHub,
     path: String,
-    /// Our znode in the lock's queue.
-    contender: String,
-    /// Increases from holder to holder, so that a resource can reject a former holder that has not
-    /// yet noticed the loss of its lock.
-    fencing_zxid: Zxid,
-    /// The first lease; [`HeldLock::renew_until_lost`] renews it.
-    lease: Lease,
+    guard: LockGuard,
 }
 
 pub struct CommandResult {
@@ -80,11 +72,7 @@ impl LockAttempt<'_> {
         let acquisition = tokio::select! {
             acquisition = self.wait_in_queue(reacquire, deadline, &mut client) => acquisition,
             signal = signals.next_terminating() => Ok(Acquisition::Interrupted(signal)),
-            () = sleep_until(give_up_at), if give_up_at.is_some() => {
-                let waited = self.max_wait.unwrap_or_default().as_secs_f64();
-                let message = format!("{}: no server answered within {waited} s", self.path);
-                Ok(Acquisition::Unavailable(message))
-            }
+            () = sleep_until(give_up_at), if give_up_at.is_some() => Ok(self.no_answer()),
         };
         let is_acquired = matches!(acquisition, Ok(Acquisition::Acquired(_)));
         if let Some(client) = client.filter(|_| !is_acquired) {
@@ -102,32 +90,28 @@ impl LockAttempt<'_> {
         current_client: &mut Option<Client>,
     ) -> Result<Acquisition, Failure> {
         loop {
-            let hub = EventHub::new();
             if let Some(old) = current_client.take() {
                 close(&old).await;
             }
             let client = match reacquire {
-                false => self.connector.open(hub.clone(), false).await?,
-                true => self.connector.reopen(hub.clone()).await?,
+                false => self.connector.open(|_: Delivery<'_>| {}, false).await?,
+                true => self.connector.reopen(|_: Delivery<'_>| {}).await?,
             };
             // The queue finds a contender whose creation was not confirmed.
             client.abandon_writes_on_slow_servers();
             reacquire = true;
             *current_client = Some(client.clone());
-            let held = match place::objection(&client, self.path).await {
-                Ok(None) => self.wait_in_session(client, hub, deadline).await,
-                Ok(Some(objection)) => return Err(Failure::failed(objection)),
-                Err(error) => Err(error.into()),
-            };
-            match held {
-                Ok(held) => return Ok(Acquisition::Acquired(Box::new(held))),
-                Err(LockError::Held { holder, .. }) => {
-                    return Ok(Acquisition::Unavailable(format!(
-                        "{}: held by {holder}",
-                        self.path
-                    )));
+
+            match self.request(&client, deadline).await {
+                Ok(guard) => {
+                    let held = HeldLock { client, path: self.path.into(), guard };
+                    return Ok(Acquisition::Acquired(Box::new(held)));
                 }
-                Err(LockError::Client(error)) => {
+                Err(held @ RecipeError::Held { .. }) => {
+                    return Ok(Acquisition::Unavailable(held.to_string()));
+                }
+                Err(RecipeError::NoAnswer { .. }) => return Ok(self.no_answer()),
+                Err(RecipeError::Client(error)) => {
                     if !error.is_outage() || self.max_wait == Some(Duration::ZERO) {
                         return Err(Failure::operation(self.path, error, |_| None));
                     }
@@ -136,29 +120,29 @@ impl LockAttempt<'_> {
                         self.path
                     ));
                 }
-                Err(error @ LockError::ContenderDeleted { .. }) => {
-                    return Err(Failure::failed(error.to_string()));
+                Err(RecipeError::Deleted { path }) => {
+                    return Err(Failure::failed(LockError::ContenderDeleted { path }.to_string()));
                 }
+                Err(error) => return Err(Failure::failed(error.to_string())),
             }
         }
     }
 
-    async fn wait_in_session(
-        &self,
-        client: Client,
-        hub: EventHub,
-        deadline: Option<Instant>,
-    ) -> Result<HeldLock, LockError> {
-        let (path, identifier) = (self.path.to_string(), self.identifier.clone());
-        let queue = LockQueue::new(client.clone(), hub.clone(), path.clone(), identifier);
-        let ticket = queue.with_limit(self.limit).acquire(self.mode, sleep_until(deadline)).await?;
-        let confirmed_at = boot_time();
-        let Some(stat) = lock::confirm(&client, &ticket.contender).await? else {
-            return Err(LockError::ContenderDeleted { path });
+    fn request(&self, client: &Client, deadline: Option<Instant>) -> LockRequest {
+        let request = client.lock(self.path).with_name(&self.identifier);
+        let request = match self.mode {
+            LockMode::Exclusive => request.with_max_holders(self.limit),
+            LockMode::Shared => request.shared(),
         };
-        let lease = Lease::new(confirmed_at, client.negotiated_timeout());
-        let (contender, fencing_zxid) = (ticket.contender, stat.czxid);
-        Ok(HeldLock { client, hub, path, contender, fencing_zxid, lease })
+        match deadline {
+            Some(deadline) => request.with_max_wait(deadline - Instant::now()),
+            None => request,
+        }
+    }
+
+    fn no_answer(&self) -> Acquisition {
+        let waited = self.max_wait.unwrap_or_default().as_secs_f64();
+        Acquisition::Unavailable(format!("{}: no server answered within {waited} s", self.path))
     }
 }
 
@@ -166,15 +150,15 @@ impl HeldLock {
     fn environment(&self) -> [(&'static str, String); 3] {
         [
             ("ZNODE_LOCK_PATH", self.path.clone()),
-            ("ZNODE_LOCK_CONTENDER", self.contender.clone()),
-            ("ZNODE_LOCK_ZXID", self.fencing_zxid.0.to_string()),
+            ("ZNODE_LOCK_CONTENDER", self.guard.contender().into()),
+            ("ZNODE_LOCK_ZXID", self.guard.fencing_token().to_string()),
         ]
     }
 
     /// Runs a command and releases the lock after the command and everything it started have
     /// exited; with `main_process_only`, as soon as the command itself has.
     pub async fn run(
-        self,
+        mut self,
         connector: &Connector<'_>,
         command: &[OsString],
         main_process_only: bool,
@@ -186,7 +170,7 @@ impl HeldLock {
     }
 
     async fn run_command(
-        &self,
+        &mut self,
         connector: &Connector<'_>,
         command: &[OsString],
         main_process_only: bool,
@@ -199,17 +183,15 @@ impl HeldLock {
             environment,
             death_signal: Signal::SIGKILL,
         })?;
-        let watchdog = Watchdog::start(child.processes().clone(), self.lease)
+        let watchdog = Watchdog::start(child.processes().clone(), self.guard.lease())
             .map_err(|error| Failure::failed(format!("cannot start watchdog: {error}")))?;
         let watchdog = Arc::new(watchdog);
         child.set_watchdog(watchdog.clone());
         let (mut is_lost, mut reported) = (false, Escalation::None);
-        let loss = self.renew_until_lost(&watchdog);
-        tokio::pin!(loss);
         let exit = loop {
             tokio::select! {
                 exit = child.wait(signals, main_process_only) => break exit,
-                reason = &mut loss, if !is_lost => {
+                reason = self.renew_until_lost(&watchdog), if !is_lost => {
                     watchdog.kill();
                     is_lost = true;
                     let path = &self.path;
@@ -224,37 +206,22 @@ impl HeldLock {
         Ok(CommandResult { exit, lock_lost: is_lost || reported != Escalation::None })
     }
 
-    /// Renews the lease as long as the lock is held; returns the reason for its loss.
-    async fn renew_until_lost(&self, watchdog: &Watchdog) -> String {
-        let contender = self.contender.as_str();
-        let mut states = self.client.state_changes();
+    /// Passes on each lease while the lock is held; returns the reason for its loss. Cancel-safe.
+    async fn renew_until_lost(&mut self, watchdog: &Watchdog) -> String {
         loop {
-            let deletion = self.hub.next_event(contender);
-            let confirmed_at = boot_time();
-            let timeout = self.client.negotiated_timeout();
-            let confirmation = tokio::select! {
-                confirmation = lock::confirm(&self.client, contender) => confirmation,
-                // The client may have reconnected: a request sent now gives a longer lease.
-                _ = states.changed() => continue,
-            };
-            match confirmation {
-                Ok(Some(_)) => watchdog.renew(Lease::new(confirmed_at, timeout)),
-                Ok(None) => return format!("another client deleted {contender}"),
-                Err(error @ (Error::SessionExpired | Error::Closed | Error::AuthFailed { .. })) => {
-                    return error.to_string();
+            let renewal = self.guard.next_renewal().await;
+            watchdog.renew(self.guard.lease());
+            match renewal {
+                Renewal::Ended(RecipeError::Deleted { .. }) => {
+                    return format!("another client deleted {}", self.guard.contender());
                 }
+                Renewal::Ended(reason) => return reason.to_string(),
                 // The watchdog ends the command, unless the access returns within the lease.
-                Err(error) if error.code() == Some(ErrorCode::NoAuth) => {
+                Renewal::Failed(error) if error.code() == Some(ErrorCode::NoAuth) => {
                     let refusal = Failure::operation(&self.path, error, |_| None);
                     print_message(&format!("cannot renew the lock: {}", refusal.message()));
                 }
-                Err(error) => tracing::info!(path = %self.path, %error, "cannot renew lease"),
-            }
-            let pause = Lease::renewal_interval(timeout);
-            tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                _ = states.changed() => {}
-                _ = deletion => {}
+                Renewal::Renewed | Renewal::Failed(_) => {}
             }
         }
     }
@@ -280,12 +247,7 @@ impl HeldLock {
     }
 }
 
-/// Returns the default identifier `HOST:PID:PROGRAM`. It leaves out the arguments, since any client
-/// can read it and they may contain passwords.
+/// Returns the default identifier `HOST:PID:PROGRAM`.
 pub fn default_identifier(command: &[OsString]) -> String {
-    let host = nix::sys::utsname::uname()
-        .map_or_else(|_| "localhost".into(), |name| name.nodename().to_string_lossy().into_owned());
-    let program = command.first().and_then(|program| Path::new(program).file_name());
-    let program = program.unwrap_or_default().to_string_lossy();
-    format!("{host}:{}:{program}", std::process::id())
+    holder_name(command.first().map(OsString::as_os_str).unwrap_or_default())
 }

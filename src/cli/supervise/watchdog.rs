@@ -11,20 +11,14 @@ use std::time::Duration;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{self, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
-use nix::time::ClockId;
 use tokio::sync::Notify;
+use znodefs::recipe::boot_time;
+use znodefs::recipe::lease::Lease;
 
-use super::lease::Lease;
 use super::process_tree::ProcessTree;
 
 /// Time between attempts to kill the remaining processes.
 const KILL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Returns the time since boot, including time asleep.
-pub fn boot_time() -> Duration {
-    // Every Linux since 2.6.39 has this clock.
-    ClockId::CLOCK_BOOTTIME.now().map(Duration::from).unwrap_or_default()
-}
 
 /// How far the watchdog went to end the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,6 @@
 //! `znode lock`, `znode elect`, kazoo and Curator, and the znodes that mounts create as locks.
 
 pub mod area;
-pub mod place;
 
 use std::collections::BTreeMap;
 
@@ -12,6 +11,7 @@ use znodefs::client::{Client, Error, Operations};
 use znodefs::recipe::LockMode;
 use znodefs::recipe::contender::Contender;
 use znodefs::recipe::lock_directory::HOLDER;
+pub use znodefs::recipe::place;
 use znodefs::wire::role::rule::LOCKS_PATH;
 use znodefs::{ErrorCode, SessionId, Stat, metadata, path};
 

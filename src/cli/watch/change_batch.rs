@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use znodefs::Zxid;
 
-use super::watched_tree::{ChangeKind, TreeChange};
+use super::watched_tree::TreeChange;
 
 /// The greatest length of ZNODE_WATCH_EVENTS in bytes. Linux limits a variable to 128 KiB.
 const EVENTS_LENGTH_MAX: usize = 100_000;
@@ -55,7 +55,7 @@ impl ChangeBatch {
     pub fn environment(&self) -> [(&'static str, String); 3] {
         let (mut events, mut omitted) = (String::new(), self.omitted);
         for change in self.by_path.values() {
-            let line = format_line(type_name(change.kind), &change.path, change.zxid);
+            let line = format_line(change.kind.name(), &change.path, change.zxid);
             if events.len() + line.len() >= EVENTS_LENGTH_MAX {
                 omitted += 1;
                 continue;
@@ -73,16 +73,6 @@ impl ChangeBatch {
     }
 }
 
-pub fn type_name(kind: ChangeKind) -> &'static str {
-    match kind {
-        ChangeKind::Present => "present",
-        ChangeKind::Created => "created",
-        ChangeKind::Changed => "changed",
-        ChangeKind::Children => "children",
-        ChangeKind::Deleted => "deleted",
-    }
-}
-
 /// Formats tab-separated columns. Paths contain no control characters, so no tabs.
 pub fn format_line(change_type: &str, path: &str, zxid: Option<Zxid>) -> String {
     let zxid = zxid.map_or_else(|| "-".into(), |zxid| zxid.to_string());
@@ -91,6 +81,8 @@ pub fn format_line(change_type: &str, path: &str, zxid: Option<Zxid>) -> String 
 
 #[cfg(test)]
 mod tests {
+    use znodefs::recipe::ChangeKind;
+
     use super::*;
 
     fn change(kind: ChangeKind, path: &str, zxid: i64) -> TreeChange {

@@ -1,44 +1,37 @@
-//! Adds one to the number in a znode while holding a lock: `lock SERVERS LOCK COUNTER`.
+//! Adds one to the number in a znode while holding a lock: `lock LOCK COUNTER`.
 
-use std::future::pending;
-use std::time::Duration;
+use std::error::Error;
 
-use znodefs_client::recipe::{EventHub, LockMode, LockQueue, lock};
+use znodefs_client::recipe::LockGuard;
 use znodefs_client::wire::Request;
-use znodefs_client::{Client, ClientOptions, Operations};
+use znodefs_client::{Client, Operations};
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
+async fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().collect();
-    let [_, servers, path, counter] = arguments.as_slice() else {
-        return Err("usage: lock SERVERS LOCK COUNTER".into());
+    let [_, path, counter] = arguments.as_slice() else {
+        return Err("usage: lock LOCK COUNTER".into());
     };
 
-    let events = EventHub::new();
-    // If this process dies, the others get the lock after the session timeout.
-    let options = ClientOptions::default().with_session_timeout(Duration::from_secs(20));
-    let client = Client::connect_with_sink(&servers.parse()?, options, events.clone()).await?;
-
-    let queue = LockQueue::new(client.clone(), events, path.clone(), "counter".into());
-    let ticket = queue.acquire(LockMode::Exclusive, pending()).await?;
-    let counted = add_one(&client, counter, &ticket.contender).await;
-    lock::leave(&client, ticket).await;
+    let client = Client::connect_from_host_config().await?;
+    let guard = client.lock(path).await?;
+    let result = tokio::select! {
+        result = add_one(&client, counter, &guard) => result,
+        reason = guard.lost() => Err(reason.into()),
+    };
+    guard.release().await;
 
     client.close().await?;
-    println!("{}", counted?);
+    println!("{}", result?);
     Ok(())
 }
 
-/// Changes the counter only if the znode of the lock's holder, `contender`, still exists.
-async fn add_one(
-    client: &Client,
-    counter: &str,
-    contender: &str,
-) -> Result<u64, Box<dyn std::error::Error>> {
+/// Changes the counter only if the lock is still held.
+async fn add_one(client: &Client, counter: &str, guard: &LockGuard) -> Result<u64, Box<dyn Error>> {
     let (data, _) = client.get_data(counter, false).await?;
     let number = str::from_utf8(&data.unwrap_or_default())?.trim().parse::<u64>()? + 1;
     let data = Some(number.to_string().into());
-    let still_held = Request::Check { path: contender, version: -1 };
-    client.multi(vec![still_held, Request::SetData { path: counter, data, version: -1 }]).await?;
+    let set = Request::SetData { path: counter, data, version: -1 };
+    client.multi(vec![guard.check(), set]).await?;
     Ok(number)
 }

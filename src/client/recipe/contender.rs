@@ -10,7 +10,7 @@ const EXCLUSIVE_MARKER: &str = "__lock__";
 /// Used by kazoo's `ReadLock`.
 const SHARED_MARKER: &str = "__rlock__";
 /// The number of digits that the server appends to a sequential znode.
-const COUNTER_DIGITS: usize = 10;
+pub(super) const COUNTER_DIGITS: usize = 10;
 
 /// The mode of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]

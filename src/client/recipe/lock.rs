@@ -642,8 +642,14 @@ pub async fn watch_if_exists(
 pub async fn create_parents(service: &impl Operations, znode: &str) -> Result<(), Error> {
     for (slash, _) in znode.match_indices('/').skip(1).chain([(znode.len(), "")]) {
         if slash > 1 {
-            create_if_missing(service, &znode[..slash], &Acl::open(), CreateMode::Persistent)
-                .await?;
+            let znode = &znode[..slash];
+            match create_if_missing(service, znode, &Acl::open(), CreateMode::Persistent).await {
+                // Servers check the permission in the parent first.
+                Err(error) if error.code() == Some(ErrorCode::NoAuth) => {
+                    service.exists(znode, false).await?.ok_or(error)?;
+                }
+                result => result?,
+            }
         }
     }
     Ok(())

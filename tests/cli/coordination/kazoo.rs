@@ -9,7 +9,7 @@ use crate::world::{SOON, Service};
 
 /// Holds one of kazoo's locks. It writes its name to the file `in` and exits when its standard
 /// input is closed.
-fn kazoo(service: &Service, recipe: &str, path: &str) -> Process {
+pub fn kazoo(service: &Service, recipe: &str, path: &str) -> Process {
     let script = source_directory().join("tests/common/clients/kazoo_holder.py");
     let mut command = Command::new(python());
     command.arg("-B").arg(script).args([&service.server.address(), recipe, path]);

@@ -1,12 +1,21 @@
-//! `znodefs-client` as `docs/library.md` describes it: its examples and its dependencies.
+//! `znodefs-client` as `docs/library.md` describes it: its examples and its dependencies. The
+//! folder tests its recipes.
+
+mod locks;
+mod queue;
+mod random;
+mod support;
+mod trees;
 
 use znodefs_tests::binaries::{example, source_directory};
-use znodefs_tests::{Shell, on_znoded};
+use znodefs_tests::{Production, Shell, on_znoded};
 
 use crate::world::{SOON, Service};
 
+const EXAMPLES: [&str; 5] = ["barrier", "lock", "queue", "service", "watch"];
+
 fn command(name: &str, arguments: &str) -> String {
-    format!("exec {} $ZNODE_SERVERS {arguments}", example(name).display())
+    format!("exec {} {arguments}", example(name).display())
 }
 
 fn the_watch_prints_each_value(service: &mut Service) {
@@ -38,13 +47,35 @@ fn the_lock_waits_for_znode_lock_and_loses_no_update(service: &mut Service) {
 }
 
 #[test]
+fn the_examples_need_only_the_client_conf_of_a_closed_ensemble() {
+    let production = Production::start();
+    let host = production.host("web1");
+    // The host's user may not be able to reach the build directory.
+    for name in EXAMPLES {
+        std::fs::copy(example(name), host.home().join(name)).unwrap();
+    }
+
+    let script = "set -e; unset ZNODE_{SERVERS,TLS_CA,TLS_CERT}; trap 'kill $(jobs -p)' EXIT
+        znode create /count 0; ./lock /lock /count
+        ./barrier /start 2 & ./barrier /start 2; wait $!
+        ./queue /jobs & ./queue /jobs first; wait $!
+        ./watch /count > values & until grep -s '1: ' values; do sleep 0.05; done
+        ./service ann > led & until [ -s led ]; do sleep 0.05; done
+        znode elect --observe --once /leader; znode ls --sync /members
+        ZNODE_CONFIG=/missing.conf ./watch /count 2>&1 | grep -o 'cannot read /missing.conf'";
+    let config = host.certificate().with_file_name("client.conf");
+    let output = host.shell().variable("ZNODE_CONFIG", config.display()).sh(script).ok();
+    assert_eq!(output, "/count\n1\nfirst\n1: 1\nann\nann\ncannot read /missing.conf\n");
+}
+
+#[test]
 fn the_guide_shows_lines_of_the_examples() {
     let read = |path: &str| std::fs::read_to_string(source_directory().join(path)).unwrap();
     let code = |text: &str| -> String {
         text.lines().map(str::trim).filter(|line| !line.starts_with("//")).collect()
     };
     let examples =
-        code(&read("src/client/examples/watch.rs")) + &code(&read("src/client/examples/lock.rs"));
+        EXAMPLES.map(|name| code(&read(&format!("src/client/examples/{name}.rs")))).concat();
     let page = read("docs/library.md");
     let blocks = page.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next());
     let blocks: Vec<&str> = blocks.collect();

@@ -4,11 +4,8 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
-use znodefs::client::{Client, Error, Operations};
-use znodefs::path;
-use znodefs::recipe::contender;
-use znodefs::recipe::lock::{identifier, watch_if_exists};
-use znodefs::recipe::{EventHub, LockMode};
+use znodefs::client::{Client, Delivery};
+use znodefs::recipe::LockMode;
 
 use crate::cli::arguments::parse_path_below_root;
 use crate::cli::connector::{Connector, close};
@@ -16,7 +13,6 @@ use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::print_line;
 use crate::cli::supervise::held_lock::{Acquisition, LockAttempt, default_identifier};
 use crate::cli::supervise::signals::{self, Signals};
-use crate::cli::tree::if_exists;
 
 /// Run a command while leading, or print the current leader
 ///
@@ -92,10 +88,9 @@ impl ElectCommand {
     }
 
     async fn observe(&self, connector: &Connector<'_>) -> Result<ExitCode, Failure> {
-        let hub = EventHub::new();
-        let client = connector.open(hub.clone(), true).await?;
+        let client = connector.open(|_: Delivery<'_>| {}, true).await?;
         if self.once {
-            let leader = self.leader(&client).await;
+            let leader = client.leader(&self.path).await;
             close(&client).await;
             return match leader.map_err(|error| Failure::operation(&self.path, error, |_| None))? {
                 Some(leader) => {
@@ -105,97 +100,23 @@ impl ElectCommand {
                 None => Err(Failure::failed(format!("{}: no leader", self.path))),
             };
         }
-        let mut printed: Option<String> = None;
-        let observing = async {
-            loop {
-                match self.observe_once(&client, &hub, &mut printed).await {
-                    Err(ObserveError::Client(error)) if error.is_outage() => {
-                        let path = &self.path;
-                        tracing::info!(%path, %error, "cannot read the leader; retrying");
-                    }
-                    Err(ObserveError::Client(error)) => {
-                        return Failure::operation(&self.path, error, |_| None);
-                    }
-                    Err(ObserveError::Output(error)) => return Failure::from(error),
-                    Ok(()) => {}
-                }
-            }
-        };
-        let failure = tokio::select! {
-            failure = observing => failure,
-            () = crate::cli::output::reader_closed() => Failure::OutputClosed,
+
+        let result = tokio::select! {
+            result = self.print_leaders(&client) => result,
+            () = crate::cli::output::reader_closed() => Err(Failure::OutputClosed),
         };
         close(&client).await;
-        Err(failure)
+        result.map(|()| ExitCode::SUCCESS)
     }
 
-    /// Returns the current leader's name after a sync with the leading server.
-    async fn leader(&self, client: &Client) -> Result<Option<String>, Error> {
-        client.sync(&self.path).await?;
-        loop {
-            let listed = if_exists(client.get_children(&self.path, false).await)?;
-            let Some((children, _)) = listed else { return Ok(None) };
-            let queue = contender::queue(children.iter().map(String::as_str));
-            let Some(leader) = queue.first() else { return Ok(None) };
-            // If the leader has left since, read the queue again.
-            if client.exists(&path::join(&self.path, leader.name), false).await?.is_some() {
-                return Ok(Some(identifier(client, &self.path, leader).await));
-            }
-        }
-    }
-
-    /// Prints the leader unless `printed` already has it, and waits until it may have changed.
-    async fn observe_once(
-        &self,
-        client: &Client,
-        hub: &EventHub,
-        printed: &mut Option<String>,
-    ) -> Result<(), ObserveError> {
-        let queue_changed = hub.next_event(&self.path);
-        let listed = if_exists(client.get_children(&self.path, false).await)?;
-        let queue_exists = listed.is_some();
-        let (children, _) = listed.unwrap_or_default();
-        let queue = contender::queue(children.iter().map(String::as_str));
-        let Some(leader) = queue.first() else {
-            self.print(String::new(), printed)?;
-            // The first candidate to join leads, so watch the whole queue.
-            let unchanged = match queue_exists {
-                true => if_exists(client.get_children(&self.path, true).await)?.is_some_and(
-                    |(now, _)| contender::queue(now.iter().map(String::as_str)).is_empty(),
-                ),
-                false => client.exists(&self.path, true).await?.is_none(),
-            };
-            if unchanged {
-                let _ = queue_changed.await;
-            }
-            return Ok(());
-        };
-        // Watching only the leader's znode avoids an event for every candidate that joins.
-        let leader_path = path::join(&self.path, leader.name);
-        let leader_changed = hub.next_event(&leader_path);
-        if watch_if_exists(client, &leader_path).await?.is_some() {
-            self.print(identifier(client, &self.path, leader).await, printed)?;
-            let _ = leader_changed.await;
+    async fn print_leaders(&self, client: &Client) -> Result<(), Failure> {
+        let mut leaders = client.watch_leader(&self.path);
+        while let Some(leader) = leaders.next().await {
+            let leader = leader.map_err(|error| Failure::operation(&self.path, error, |_| None))?;
+            let mut out = std::io::stdout().lock();
+            print_line(&mut out, leader.unwrap_or_default())?;
+            out.flush()?;
         }
         Ok(())
     }
-
-    fn print(&self, leader: String, printed: &mut Option<String>) -> Result<(), ObserveError> {
-        if printed.as_ref() == Some(&leader) {
-            return Ok(());
-        }
-        let mut out = std::io::stdout().lock();
-        print_line(&mut out, &leader)?;
-        out.flush()?;
-        *printed = Some(leader);
-        Ok(())
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-enum ObserveError {
-    #[error(transparent)]
-    Client(#[from] Error),
-    #[error(transparent)]
-    Output(#[from] std::io::Error),
 }

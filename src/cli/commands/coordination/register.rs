@@ -6,11 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nix::sys::signal::Signal;
-use tokio::time::Instant;
-use znodefs::client::{Client, Error, Operations, SessionState};
-use znodefs::recipe::EventHub;
-use znodefs::recipe::lock::create_parents;
-use znodefs::{Acl, CreateMode, ErrorCode, SessionId, path};
+use znodefs::client::{Client, Delivery, Error};
+use znodefs::recipe::{RecipeError, Registration, RegistrationNotice, RegistrationRequest};
 
 use crate::cli::arguments::{
     AclList, parse_acl, parse_path_below_root, parse_wait, read_data_argument,
@@ -19,7 +16,6 @@ use crate::cli::connector::{Connector, close};
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::supervise::child::{ChildCommand, CommandLine};
 use crate::cli::supervise::signals::{self, Signals};
-use crate::cli::supervise::sleep_until;
 
 /// Keep an ephemeral znode while a command runs
 ///
@@ -65,36 +61,29 @@ pub struct RegisterCommand {
     command: Vec<OsString>,
 }
 
-struct Registration {
-    path: String,
-    session_id: SessionId,
-}
-
 impl RegisterCommand {
     pub async fn run(self, connector: &Connector<'_>) -> Result<ExitCode, Failure> {
         let mut signals = Signals::catch()?;
         let length_max = connector.client_options()?.frame_length_max;
         let data = self.data.as_deref().map(|data| read_data_argument(data, length_max));
         let data = data.transpose()?;
-        let hub = EventHub::new();
         let client = tokio::select! {
-            client = connector.open(hub.clone(), true) => client?,
+            client = connector.open(|_: Delivery<'_>| {}, true) => client?,
             signal = signals.next_terminating() => return Ok(signals::die_of(signal)),
         };
-        let max_wait = self.wait.unwrap_or_else(|| 3 * client.negotiated_timeout());
-        let deadline = Instant::now() + max_wait;
+
         let registration = tokio::select! {
-            registration = self.register(&client, &hub, &data, Some(deadline)) => registration,
+            registration = self.request(&client, data) => registration,
             signal = signals.next_terminating() => {
                 close(&client).await;
                 return Ok(signals::die_of(signal));
             }
         };
-        let result = match registration {
-            Ok(registration) => {
-                self.run_command(connector, &client, &hub, &data, registration, &mut signals).await
-            }
-            Err(failure) => Err(failure),
+
+        // The registration outlives the session, whose end deletes the znode without a request.
+        let result = match &registration {
+            Ok(registration) => self.run_command(connector, registration, &mut signals).await,
+            Err(error) => Err(self.failure(error.clone())),
         };
         close(&client).await;
         result
@@ -103,19 +92,14 @@ impl RegisterCommand {
     async fn run_command(
         &self,
         connector: &Connector<'_>,
-        client: &Client,
-        hub: &EventHub,
-        data: &Option<Bytes>,
-        registration: Registration,
+        registration: &Registration,
         signals: &mut Signals,
     ) -> Result<ExitCode, Failure> {
         let mut environment = connector.environment();
-        environment.push(("ZNODE_REGISTERED_PATH", registration.path.clone()));
+        environment.push(("ZNODE_REGISTERED_PATH", registration.path()));
         let line =
             CommandLine { command: &self.command, environment, death_signal: Signal::SIGTERM };
         let mut child = ChildCommand::start(&line)?;
-        let kept = self.keep_registered(client, hub, data, registration);
-        tokio::pin!(kept);
         let mut gave_up = false;
         loop {
             tokio::select! {
@@ -125,7 +109,8 @@ impl RegisterCommand {
                     })?;
                     return Ok(exit.propagate());
                 }
-                reason = &mut kept, if !gave_up => {
+                loss = registration.lost(), if !gave_up => {
+                    let reason = self.describe_loss(loss);
                     gave_up = true;
                     print_message(&format!(
                         "{}: no longer registered: {reason}; the command continues",
@@ -136,136 +121,51 @@ impl RegisterCommand {
         }
     }
 
-    /// Creates the znode. If it belongs to another session, waits until the deadline for its
-    /// deletion. Without a deadline, also retries during outages.
-    async fn register(
-        &self,
-        client: &Client,
-        hub: &EventHub,
-        data: &Option<Bytes>,
-        deadline: Option<Instant>,
-    ) -> Result<Registration, Failure> {
-        let mut is_waiting = false;
-        loop {
-            let deletion = hub.next_event(&self.path);
-            let error = match self.create(client, data).await {
-                Ok(registration) => return Ok(registration),
-                Err(error) => error,
-            };
-            if deadline.is_none() && error.is_outage() {
-                let mut states = client.state_changes();
-                let _ = states.wait_for(|state| *state == SessionState::Connected).await;
-                continue;
+    fn request(&self, client: &Client, data: Option<Bytes>) -> RegistrationRequest {
+        let mut request = client.register(&self.path, data).on_notice(print_notice);
+        if self.sequential {
+            request = request.sequential();
+        }
+        if let Some(acl) = &self.acl {
+            request = request.with_acl(acl.0.clone());
+        }
+        if let Some(wait) = self.wait {
+            request = request.with_max_wait(wait);
+        }
+        request
+    }
+
+    fn failure(&self, error: RecipeError) -> Failure {
+        match error {
+            RecipeError::Held { path, holder } => {
+                Failure::failed(format!("{path}: still owned by {holder}"))
             }
-            if error.code() != Some(ErrorCode::NodeExists) {
-                return Err(Failure::operation(&self.path, error, |_| None));
-            }
-            let stat = match client.exists(&self.path, true).await {
-                Ok(Some(stat)) => stat,
-                Ok(None) => continue,
-                Err(error) if deadline.is_none() && error.is_outage() => continue,
-                Err(error) => return Err(Failure::operation(&self.path, error, |_| None)),
-            };
-            if stat.ephemeral_owner.0 == 0 {
-                return Err(Failure::failed(format!(
-                    "{}: znode exists and is not ephemeral (delete it with 'znode rm' or use another \
-                     path)",
-                    self.path
-                )));
-            }
-            let owner = stat.ephemeral_owner;
-            if owner == client.session_id() && !self.sequential {
-                return Ok(Registration { path: self.path.clone(), session_id: owner });
-            }
-            if !std::mem::replace(&mut is_waiting, true) {
-                print_message(&format!(
-                    "{}: owned by session {owner}; waiting until it is deleted",
-                    self.path
-                ));
-            }
-            tokio::select! {
-                _ = deletion => {}
-                () = sleep_until(deadline) => {
-                    let message = format!("{}: still owned by session {owner}", self.path);
-                    return Err(Failure::failed(message));
-                }
-            }
+            RecipeError::Client(error) => Failure::operation(&self.path, error, |_| None),
+            error => Failure::failed(error.to_string()),
         }
     }
 
-    /// Creates the znode and missing parents. After a lost reply, checks whether the znode exists
-    /// before trying again.
-    async fn create(&self, client: &Client, data: &Option<Bytes>) -> Result<Registration, Error> {
-        let mode = match self.sequential {
-            true => CreateMode::EphemeralSequential,
-            false => CreateMode::Ephemeral,
-        };
-        let acl = self.acl.as_ref().map_or_else(Acl::open, |acl| acl.0.clone());
-        let mut is_uncertain = false;
-        loop {
-            if is_uncertain {
-                let own = client.ephemerals(&self.path).await?;
-                let is_it = |path: &&String| match self.sequential {
-                    true => path::parent(path) == path::parent(&self.path),
-                    false => **path == self.path,
-                };
-                if let Some(path) = own.iter().find(is_it).cloned() {
-                    return Ok(Registration { path, session_id: client.session_id() });
-                }
+    fn describe_loss(&self, loss: RecipeError) -> String {
+        match loss {
+            RecipeError::Deleted { .. } => "another client deleted it".into(),
+            RecipeError::Client(Error::AuthFailed { .. } | Error::Closed) => {
+                "session closed".into()
             }
-            match client.create(&self.path, data.clone(), acl.clone(), mode).await {
-                Ok((path, stat)) => {
-                    return Ok(Registration { path, session_id: stat.ephemeral_owner });
-                }
-                Err(error) if error.is_outcome_unknown() => is_uncertain = true,
-                Err(error) if error.code() == Some(ErrorCode::NoNode) => {
-                    create_parents(client, path::parent(&self.path).unwrap_or("/")).await?;
-                }
-                Err(error) => return Err(error),
-            }
+            error => self.failure(error).message().into(),
         }
     }
+}
 
-    /// Creates the znode again in each new session. Returns the reason when that is no longer
-    /// possible.
-    async fn keep_registered(
-        &self,
-        client: &Client,
-        hub: &EventHub,
-        data: &Option<Bytes>,
-        mut registration: Registration,
-    ) -> String {
-        let mut states = client.state_changes();
-        loop {
-            let event = hub.next_event(&registration.path);
-            let exists = client.exists(&registration.path, true).await;
-            let session_id = client.session_id();
-            let is_attached = *states.borrow_and_update() == SessionState::Connected;
-            match exists {
-                // The znode belongs to a former session, so the servers delete it.
-                _ if is_attached && session_id != registration.session_id => {
-                    match self.register(client, hub, data, None).await {
-                        Ok(renewed) => {
-                            print_message(&format!(
-                                "{}: registered again in a new session",
-                                renewed.path
-                            ));
-                            registration = renewed;
-                        }
-                        Err(failure) => return failure.message().to_string(),
-                    }
-                    continue;
-                }
-                Ok(None) if is_attached => return "another client deleted it".into(),
-                Err(Error::AuthFailed { .. } | Error::Closed) => {
-                    return "session closed".into();
-                }
-                _ => {}
-            }
-            tokio::select! {
-                _ = event => {}
-                _ = states.changed() => {}
-            }
+fn print_notice(notice: RegistrationNotice<'_>) {
+    match notice {
+        RegistrationNotice::Waiting { path, owner } => {
+            print_message(&format!(
+                "{path}: owned by session {owner}; waiting until it is deleted"
+            ));
         }
+        RegistrationNotice::Renewed { path } => {
+            print_message(&format!("{path}: registered again in a new session"));
+        }
+        _ => {}
     }
 }

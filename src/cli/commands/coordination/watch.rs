@@ -15,7 +15,7 @@ use crate::cli::failure::Failure;
 use crate::cli::output::{format_json, print_line, reader_closed};
 use crate::cli::supervise::rerun::{Rerun, RunEvent};
 use crate::cli::supervise::signals::{self, Signals};
-use crate::cli::watch::change_batch::{ChangeBatch, format_line, type_name};
+use crate::cli::watch::change_batch::{ChangeBatch, format_line};
 use crate::cli::watch::change_stream::{ChangeStream, StreamItem};
 use crate::cli::watch::watched_tree::ChangeKind;
 
@@ -124,7 +124,7 @@ impl WatchCommand {
             StreamItem::Change(change) if change.kind == ChangeKind::Present && !self.initial => {
                 return None;
             }
-            StreamItem::Change(change) => (type_name(change.kind), &change.path, change.zxid),
+            StreamItem::Change(change) => (change.kind.name(), &change.path, change.zxid),
             StreamItem::Ready(zxid) if self.initial => ("ready", &self.path, Some(*zxid)),
             StreamItem::Ready(_) => return None,
         };

@@ -65,10 +65,6 @@ impl<S: Operations> TimeLimited<S> {
         // Cannot fail, since `self` has the sender.
         let _ = self.is_due.subscribe().wait_for(|is_due| *is_due).await;
     }
-
-    pub(crate) fn is_due(&self) -> bool {
-        *self.is_due.borrow()
-    }
 }
 
 impl<S: Operations> Operations for TimeLimited<S> {

@@ -1,10 +1,8 @@
 //! Deletes a subtree with pipelined requests. The deletion is not atomic.
 
-use znodefs::ErrorCode;
-use znodefs::client::{Client, Error, Operations};
-
+use super::pipeline;
 use super::walk::TreeWalk;
-use super::{if_exists, pipeline};
+use crate::{Client, Error, ErrorCode, Operations, if_exists};
 
 /// How often to walk a subtree again because other clients created znodes in it.
 const ROUNDS_MAX: usize = 10;

@@ -1,19 +1,35 @@
-//! Checks that `znode lock` or `znode elect` may create contenders below a path. Below a file, a
+//! Checks that a lock or an election may create contenders below a path. Below a file, a
 //! contender would turn it into a directory, whose `flock` excludes no other host. Below a `mkdir`
 //! lock, it would not wait for that lock's holder.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use znodefs::client::{Client, Error, Operations};
-use znodefs::recipe::lock_directory::is_marked;
-use znodefs::wire::role::rule::LOCKS_PATH;
-use znodefs::wire::{Request, Response};
-use znodefs::{Acl, ErrorCode, Stat, metadata};
 
-use crate::cli::tree::{ancestry, if_exists};
+use super::lock_directory::is_marked;
+use super::subtree::{absolute, ancestry};
+use crate::wire::role::rule::LOCKS_PATH;
+use crate::wire::{Request, Response};
+use crate::{Acl, Client, Error, ErrorCode, Operations, Permissions, Stat, if_exists};
+
+/// The field of a znode that a mount has created exclusively with a time to live, as in
+/// `mkdir lock@ttl=1h`. The protocol does not show that a znode has one.
+pub const TTL_LOCK_MARK: &str = "lock=ttl";
+
+/// Returns whether an entry is the one in which mounts store metadata. It grants nothing.
+pub fn is_entry(entry: &Acl) -> bool {
+    entry.scheme == "digest"
+        && entry.id.starts_with("znodefs;")
+        && entry.permissions == Permissions::default()
+}
+
+/// Returns whether the ACL has the [`TTL_LOCK_MARK`].
+pub fn has_ttl_lock_mark(acl: &[Acl]) -> bool {
+    let fields = acl.iter().find(|entry| is_entry(entry)).and_then(|it| it.id.strip_suffix(":x"));
+    fields.unwrap_or_default().split(';').any(|field| field == TTL_LOCK_MARK)
+}
 
 /// What a znode is to the users of mounts.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Usage {
+pub enum Usage {
     File,
     /// An ephemeral znode, a lock directory or a lock with a TTL.
     Lock,
@@ -21,7 +37,7 @@ pub(super) enum Usage {
     Parent,
 }
 
-pub(super) struct Found {
+pub struct Found {
     pub acl: Vec<Acl>,
     pub stat: Stat,
     is_null: bool,
@@ -30,10 +46,10 @@ pub(super) struct Found {
 impl Found {
     /// Reads a znode's ACL and stat, and whether its data is null. The requests are sent before the
     /// future is polled.
-    pub(super) fn read(
-        client: &Client,
+    pub fn read<S: Operations>(
+        client: &S,
         path: &str,
-    ) -> impl Future<Output = Result<Option<Found>, Error>> + use<> {
+    ) -> impl Future<Output = Result<Option<Found>, Error>> + use<S> {
         let (data, acl) = (client.get_data(path, false), client.get_acl(path));
         async {
             let both = if_exists(data.await)?.zip(if_exists(acl.await)?);
@@ -41,9 +57,9 @@ impl Found {
         }
     }
 
-    pub(super) fn usage(&self) -> Usage {
+    pub fn usage(&self) -> Usage {
         let Found { acl, stat, is_null } = self;
-        if stat.ephemeral_owner.0 != 0 || is_marked(stat, acl) || metadata::has_ttl_lock_mark(acl) {
+        if stat.ephemeral_owner.0 != 0 || is_marked(stat, acl) || has_ttl_lock_mark(acl) {
             return Usage::Lock;
         }
         let was_parent = stat.cversion != 0 || stat.num_children > 0;
@@ -52,25 +68,34 @@ impl Found {
     }
 
     fn is_of_mount(&self) -> bool {
-        self.acl.iter().any(metadata::is_entry)
+        self.acl.iter().any(is_entry)
     }
+}
+
+/// Returns the absolute path of the queue for a file's `flock`. Its name is the file's
+/// percent-encoded path from the real root.
+pub fn queue_of_file(chroot: Option<&str>, file: &str) -> String {
+    const ENCODED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    format!("{LOCKS_PATH}/{}", utf8_percent_encode(&absolute(chroot, file), ENCODED))
 }
 
 /// Returns whether a process holds the `flock` of a file. Sends its request at once.
 fn is_flocked(client: &Client, file: &str) -> impl Future<Output = bool> + use<> {
-    const ENCODED: &AsciiSet =
-        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-    let file = [client.chroot().unwrap_or_default(), file].concat();
-    let path = &format!("{LOCKS_PATH}/{}", utf8_percent_encode(&file, ENCODED));
+    let path = &queue_of_file(client.chroot(), file);
     let reply = client.submit_absolute(&Request::Exists { path, watch: false });
     async {
         matches!(reply.await.map(|it| it.response), Ok(Response::Stat(it)) if it.num_children > 0)
     }
 }
 
-/// Returns why a path must not become a queue, if so.
-pub async fn objection(client: &Client, queue: &str) -> Result<Option<String>, Error> {
-    let ask = |znode| (znode, Found::read(client, znode), is_flocked(client, znode));
+/// Returns why a path must not become a queue, if so. `service` is a wrapper of `client`.
+pub(super) async fn objection(
+    service: &impl Operations,
+    client: &Client,
+    queue: &str,
+) -> Result<Option<String>, Error> {
+    let ask = |znode| (znode, Found::read(service, znode), is_flocked(client, znode));
     let asked: Vec<_> = ancestry(queue).filter(|znode| *znode != "/").map(ask).collect();
     for (znode, found, is_flocked) in asked {
         let found = match found.await {

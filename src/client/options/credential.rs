@@ -88,7 +88,7 @@ impl Credential {
         (self.scheme.clone(), id)
     }
 
-    /// Converts it for [`ClientOptions::auth`](crate::client::ClientOptions::auth).
+    /// Converts it for [`ClientOptions::auth`](crate::ClientOptions::auth).
     pub fn to_auth(&self) -> (String, Bytes) {
         (self.scheme.clone(), Bytes::copy_from_slice(self.secret.as_bytes()))
     }
@@ -142,7 +142,7 @@ pub fn read_private(path: &Path) -> Result<String, String> {
 pub fn open_private(path: &Path) -> Result<File, String> {
     let failed = |error: std::io::Error| error.to_string();
     // With O_NONBLOCK, opening a FIFO without a writer does not block.
-    let opened = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path);
+    let opened = File::options().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path);
     let file = opened.map_err(failed)?;
     let metadata = file.metadata().map_err(failed)?;
     if !metadata.is_file() && !metadata.file_type().is_fifo() {

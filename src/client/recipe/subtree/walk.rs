@@ -1,10 +1,8 @@
 //! Walks a subtree in depth-first order, parents before children, with pipelined requests. It
 //! passes over the [pins](is_acl_pin) of mounts.
 
-use super::{WINDOW, absolute};
-use crate::client::{Client, Error, Operations};
-use crate::metadata::is_acl_pin;
-use crate::{ErrorCode, Stat, path};
+use super::{WINDOW, absolute, is_acl_pin};
+use crate::{Client, Error, ErrorCode, Operations, Stat, path};
 
 /// A znode of the walk.
 pub struct Visit {

@@ -1,4 +1,4 @@
-//! How long a command may run under a lock while the servers do not answer. No I/O: times are
+//! How long a holder may work under a lock while the servers do not answer. No I/O: times are
 //! durations on a clock that keeps running while the machine sleeps.
 //!
 //! A session expires no earlier than its timeout after the leader received the client's last
@@ -7,11 +7,26 @@
 //! cut off from its leader keeps answering reads until it notices, without keeping any session
 //! alive.
 //!
-//! After two thirds of the timeout, the command gets SIGTERM; after another sixth, SIGKILL. The
-//! last sixth covers what the client cannot see: replicas report their clients to the leader only
-//! every half tick, and killed processes take time to exit.
+//! After two thirds of the timeout, the guard is lost and a command gets SIGTERM; after another
+//! sixth, SIGKILL.
+//!
+//! The last sixth covers what the client cannot see: replicas report their clients to the leader
+//! only every half tick, and killed processes take time to exit.
 
 use std::time::Duration;
+
+use super::RecipeError;
+use crate::Error;
+
+/// The outcome of an attempt to renew a lease.
+#[derive(Clone, Debug)]
+pub enum Renewal {
+    Renewed,
+    /// The lock may still be held, and the attempt will be repeated.
+    Failed(Error),
+    /// The lock is lost for certain.
+    Ended(RecipeError),
+}
 
 /// The time until which a session cannot have expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,8 +52,16 @@ impl Lease {
         self.terminate_at() + self.timeout / 6
     }
 
+    pub(super) fn has_run_out(&self, now: Duration) -> bool {
+        now >= self.terminate_at()
+    }
+
+    pub(super) fn renew_at(&self) -> Duration {
+        self.confirmed_at + Lease::renewal_interval(self.timeout)
+    }
+
     /// Returns the time between renewals, short enough to survive an outage of half the timeout.
-    pub fn renewal_interval(timeout: Duration) -> Duration {
+    pub(super) fn renewal_interval(timeout: Duration) -> Duration {
         timeout / 6
     }
 }

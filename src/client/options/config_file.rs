@@ -1,0 +1,199 @@
+//! The file `client.conf`: the servers of an ensemble, and the identity that a host has there.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use super::credential::Credential;
+use crate::tls::{ClientFiles, ClientTls, KeyPassword};
+use crate::{ConnectString, escape, text_file};
+
+/// The file that the programs read without [`CONFIG_VARIABLE`].
+pub const CONFIG_DEFAULT: &str = "/etc/znodefs/client.conf";
+/// The environment variable that names another file. If it is empty, no file is read.
+pub const CONFIG_VARIABLE: &str = "ZNODE_CONFIG";
+
+/// In bytes.
+const LENGTH_MAX: u64 = 64 << 10;
+
+/// The contents of a `client.conf`. The default is that of a host without the file.
+#[derive(Clone, Debug, Default)]
+pub struct ConfigFile {
+    servers: Option<ConnectString>,
+    files: Identity,
+    /// Whether the file is [`CONFIG_DEFAULT`], which the user has not asked for.
+    is_implicit: bool,
+}
+
+impl ConfigFile {
+    /// Reads the file that [`CONFIG_VARIABLE`] names, or else [`CONFIG_DEFAULT`] if that exists.
+    pub fn find() -> Result<ConfigFile, String> {
+        let default = Path::new(CONFIG_DEFAULT);
+        match std::env::var_os(CONFIG_VARIABLE) {
+            Some(path) if !path.is_empty() => ConfigFile::read(Path::new(&path)),
+            None if default.exists() => {
+                Ok(ConfigFile { is_implicit: true, ..ConfigFile::read(default)? })
+            }
+            _ => Ok(ConfigFile::default()),
+        }
+    }
+
+    /// Reads a file. Relative paths in it start at its directory.
+    pub fn read(path: &Path) -> Result<ConfigFile, String> {
+        let shown = path.display();
+        let failed = |error| format!("cannot read {shown}: {error}");
+        let mut bytes = Vec::new();
+        let file = File::open(path).map_err(failed)?;
+        if file.take(LENGTH_MAX).read_to_end(&mut bytes).map_err(failed)? as u64 == LENGTH_MAX {
+            return Err(failed(io::ErrorKind::FileTooLarge.into()));
+        }
+        // A link to the file does not move the files beside it.
+        let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        ConfigFile::parse(&text_file::decode(&bytes), real.parent().unwrap_or(&real))
+            .map_err(|(line, reason)| format!("{shown}:{line}: {reason}"))
+    }
+
+    /// Returns the servers to use, and adds the files that the user has not given.
+    ///
+    /// A host's identity is for its own ensemble. Other servers get neither its passwords nor a TLS
+    /// handshake, unless the user has named the file.
+    pub fn apply(
+        self,
+        servers: Option<ConnectString>,
+        files: &mut Identity,
+    ) -> Option<ConnectString> {
+        let is_other_ensemble = match (&servers, &self.servers) {
+            (Some(given), Some(own)) => !given.servers.iter().any(|one| own.servers.contains(one)),
+            _ => false,
+        };
+        if !(self.is_implicit && is_other_ensemble) {
+            files.fill(self.files);
+        }
+        servers.or(self.servers)
+    }
+
+    /// The error is a line number and a reason.
+    fn parse(text: &str, directory: &Path) -> Result<ConfigFile, (usize, String)> {
+        let mut config = ConfigFile::default();
+        let lines = text.lines().flat_map(|line| line.split('\r')).map(str::trim);
+        for (number, line) in (1..).zip(lines) {
+            if !line.is_empty() && !line.starts_with('#') {
+                config.set(line, directory).map_err(|reason| (number, reason))?;
+            }
+        }
+        Ok(config)
+    }
+
+    fn set(&mut self, line: &str, directory: &Path) -> Result<(), String> {
+        let (key, value) =
+            line.split_once('=').ok_or("expected KEY=VALUE, such as servers=zk1:2281")?;
+        let key = key.trim().to_ascii_lowercase().replace('-', "_");
+        let value = unquoted(value.trim());
+        if key == "servers" {
+            self.servers = Some(value.parse::<ConnectString>().map_err(|error| error.to_string())?);
+            return Ok(());
+        }
+        let file = self.files.named(&key).ok_or_else(|| {
+            format!(
+                "unknown key '{}': expected servers, credentials, tls_ca, tls_cert, tls_key or \
+                 tls_password_file",
+                escape::foreign(&key)
+            )
+        })?;
+        *file = (!value.is_empty()).then(|| directory.join(value));
+        Ok(())
+    }
+}
+
+/// The files with which a client proves its identity and verifies that of the servers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Identity {
+    pub credentials: Option<PathBuf>,
+    pub tls_ca: Option<PathBuf>,
+    pub tls_cert: Option<PathBuf>,
+    pub tls_key: Option<PathBuf>,
+    pub tls_password_file: Option<PathBuf>,
+}
+
+impl Identity {
+    fn named(&mut self, name: &str) -> Option<&mut Option<PathBuf>> {
+        match name {
+            "credentials" => Some(&mut self.credentials),
+            "tls_ca" => Some(&mut self.tls_ca),
+            "tls_cert" => Some(&mut self.tls_cert),
+            "tls_key" => Some(&mut self.tls_key),
+            "tls_password_file" => Some(&mut self.tls_password_file),
+            _ => None,
+        }
+    }
+
+    /// Takes the missing files from `defaults`.
+    fn fill(&mut self, defaults: Identity) {
+        self.credentials = self.credentials.take().or(defaults.credentials);
+        self.tls_ca = self.tls_ca.take().or(defaults.tls_ca);
+        // A key and its password belong to one certificate.
+        if self.tls_cert.is_none() {
+            self.tls_cert = defaults.tls_cert;
+            self.tls_key = self.tls_key.take().or(defaults.tls_key);
+            self.tls_password_file = self.tls_password_file.take().or(defaults.tls_password_file);
+        }
+    }
+
+    /// Reads the file of credentials, if there is one.
+    pub fn read_credentials(&self) -> Result<Vec<Credential>, String> {
+        let Some(file) = &self.credentials else { return Ok(Vec::new()) };
+        Credential::read_file(file).map_err(|error| error.to_string())
+    }
+
+    /// Loads the certificates; `None` without TLS.
+    pub fn load_tls(&self) -> Result<Option<ClientTls>, String> {
+        let files = ClientFiles::new(&self.tls_ca, &self.tls_cert, &self.tls_key);
+        let files = files.map_err(|error| error.to_string())?;
+        let password = self.tls_password_file.clone();
+        let load = |files| ClientTls::load_with_password(files, password.map(KeyPassword::File));
+        files.map(load).transpose().map_err(|error| error.to_string())
+    }
+}
+
+fn unquoted(value: &str) -> &str {
+    let inside = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
+    inside('"').or_else(|| inside('\'')).unwrap_or(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config() -> ConfigFile {
+        let text = "# prod\r\n servers = a:1, b:1\r\nTLS-CA=\"ca.pem\"\rtls_cert=/c\ntls_key=/k";
+        ConfigFile::parse(text, Path::new("/etc")).unwrap()
+    }
+
+    #[test]
+    fn options_win_and_another_certificate_does_not_get_the_files_key() {
+        let mut files = Identity { tls_cert: Some("own".into()), ..Identity::default() };
+        let expected = Identity { tls_ca: Some("/etc/ca.pem".into()), ..files.clone() };
+        assert_eq!(config().apply(None, &mut files), "a:1,b:1".parse().ok());
+        assert_eq!(files, expected);
+    }
+
+    #[test]
+    fn other_servers_get_the_identity_only_of_a_file_that_the_user_has_named() {
+        for (servers, is_implicit, applies) in
+            [("b:1/x", true, true), ("c:1", true, false), ("a:2", true, false), ("c", false, true)]
+        {
+            let mut files = Identity::default();
+            let config = ConfigFile { is_implicit, ..config() };
+            assert_eq!(config.apply(servers.parse().ok(), &mut files), servers.parse().ok());
+            assert_eq!(files.tls_cert.is_some(), applies, "{servers}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_line() {
+        for (text, reason) in [("\ntls=a", "'tls'"), ("\nzk1", "KEY="), ("\nservers=a:b", "'b'")] {
+            let (line, error) = ConfigFile::parse(text, Path::new("/")).unwrap_err();
+            assert!(line == 2 && error.contains(reason), "{line}: {error}");
+        }
+    }
+}
