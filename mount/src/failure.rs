@@ -9,6 +9,15 @@ use znodefs::client::Error;
 
 pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
 
+/// The end of a step that has not failed, but may have lost a race.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum Attempt<T = ()> {
+    Done(T),
+    /// The caller must read the present state, and start again.
+    Retry,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Failure {
     /// The errno says it all, as on any file system.

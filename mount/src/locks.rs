@@ -13,7 +13,6 @@ pub(crate) mod table;
 pub(crate) mod unfenced;
 pub(crate) mod warnings;
 
-use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -24,9 +23,10 @@ use znodefs::program::log::Limiter;
 use znodefs::{Stat, Zxid};
 
 use crate::caller::processes::{Opening, ProcessId, Processes};
-use crate::failure::{Failure, Result};
+use crate::failure::{Attempt, Failure, Result};
 use crate::tree::Tree;
 use crate::tree::own_znode::OwnZnode;
+use crate::tree::rename::NewStats;
 use holder::{HOLDER_GRACE_PERIOD, LockedFile};
 use queues::Queues;
 use registry::{Lock, LockId, Registry, ids};
@@ -57,6 +57,30 @@ pub(crate) struct Locks {
     /// Lock order: `registry`, then `refusals`.
     refusals: Mutex<refusals::Refusals>,
     warnings: Mutex<Limiter<(warnings::Topic, String)>>,
+}
+
+/// What a rename does to a source whose life is limited.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lifetime {
+    Continues,
+    /// It stops being ephemeral, and so stops being a lock.
+    BecomesPersistent,
+}
+
+/// A rename, as far as it concerns locks.
+pub(crate) struct LockRename<'a> {
+    pub from: &'a str,
+    pub to: &'a str,
+    /// Whether the source's data moves into the target's znode.
+    pub keeps_target: bool,
+    pub lifetime: Lifetime,
+}
+
+/// A lock whose znode a local thread has removed or renamed.
+#[derive(Clone, Copy)]
+struct RemovedLock {
+    id: LockId,
+    is_by_holder: bool,
 }
 
 impl Locks {
@@ -156,14 +180,13 @@ impl Locks {
     }
 
     /// Runs `change`, which removes or renames the znodes at and below `path`, in the session that
-    /// holds their locks. Also returns the lock at `path`, with whether the thread acts for its
-    /// holder.
+    /// holds their locks. Also returns the lock at `path`.
     async fn leave<T>(
         &self,
         thread: u32,
         path: &str,
         change: impl Future<Output = Result<T>>,
-    ) -> Result<(T, Option<(LockId, bool)>)> {
+    ) -> Result<(T, Option<RemovedLock>)> {
         let held = self.registry().within(path);
         let Some(first) = held.first().copied() else { return Ok((change.await?, None)) };
         let own = self.registry().at(path).any(|lock| lock.id() == first).then_some(first);
@@ -179,14 +202,14 @@ impl Locks {
         mark(false);
         // Deletions by other clients were ignored during the change, so verify the locks.
         let result = result.inspect_err(|_| self.tree.note_missed_events())?;
-        Ok((result, own.map(|id| (id, !fences.is_empty()))))
+        Ok((result, own.map(|id| RemovedLock { id, is_by_holder: !fences.is_empty() })))
     }
 
     /// Records the local removal of a lock's znode. If the holder has removed it, the lock ends and
     /// is returned. If another process has, the lock is lost.
-    fn removed(self: &Arc<Self>, lock: Option<(LockId, bool)>) -> Option<Lock> {
-        let (id, is_holder) = lock?;
-        if is_holder {
+    fn removed(self: &Arc<Self>, lock: Option<RemovedLock>) -> Option<Lock> {
+        let RemovedLock { id, is_by_holder } = lock?;
+        if is_by_holder {
             return self.registry().end(id);
         }
         self.registry().removed_by_other(id);
@@ -208,27 +231,27 @@ impl Locks {
         let is_named = |id| {
             names_holder && self.registry().get(id).is_some_and(|it| it.holder.is_one_process())
         };
-        let ended = self.removed(lock.map(|(id, is_holder)| (id, is_holder || is_named(id))));
+        let ended = self.removed(
+            lock.map(|it| RemovedLock { is_by_holder: it.is_by_holder || is_named(it.id), ..it }),
+        );
         // Identify the holder of a broken lock now: it may exit as soon as the removal returns.
-        self.held_by(0, |_| lock.map(|(id, _)| id).into_iter().collect()).await;
+        self.held_by(0, |_| lock.map(|it| it.id).into_iter().collect()).await;
         Ok(ended)
     }
 
-    /// Runs `rename`, which returns the new stats, and moves the locks to their new paths. With
-    /// `keeps_target`, the source's data moves into the target's znode. With `ends_source`, the
-    /// source stops being a lock.
+    /// Runs `rename`, and moves the locks to their new paths.
     pub(crate) async fn rename(
         self: &Arc<Self>,
         thread: u32,
-        (from, to): (&str, &str),
-        keeps_target: bool,
-        ends_source: bool,
-        rename: impl Future<Output = Result<Option<HashMap<String, Stat>>>>,
-    ) -> Result<Option<HashMap<String, Stat>>> {
+        LockRename { from, to, keeps_target, lifetime }: LockRename<'_>,
+        rename: impl Future<Output = Result<Attempt<NewStats>>>,
+    ) -> Result<Attempt<NewStats>> {
         // The echo of the rename removes the old paths.
         let ephemerals = self.ephemerals().renamed(from, to);
         let renamed = self.leave(thread, to, self.leave(thread, from, rename)).await?;
-        let ((Some(stats), source), target) = renamed else { return Ok(None) };
+        let ((Attempt::Done(stats), source), target) = renamed else { return Ok(Attempt::Retry) };
+
+        let ends_source = lifetime == Lifetime::BecomesPersistent;
         self.ephemerals().made_again(to);
         for (path, file) in ephemerals {
             self.ephemerals().removed(&format!("{from}{}", &path[to.len()..]));
@@ -236,13 +259,14 @@ impl Locks {
                 self.ephemerals().add(path, file);
             }
         }
+
         self.locked_files(from).iter().for_each(|(_, path)| self.warn_renamed(path));
         self.removed(source.filter(|_| keeps_target || ends_source));
         self.removed(target.filter(|_| !keeps_target));
         self.registry().moved(from, to, &stats);
         // A rename by another process than the holder, such as `mv lock lock.stale`, breaks the
         // lock.
-        self.removed(source.filter(|(_, is_holder)| !is_holder));
-        Ok(Some(stats))
+        self.removed(source.filter(|source| !source.is_by_holder));
+        Ok(Attempt::Done(stats))
     }
 }

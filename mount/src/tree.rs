@@ -42,7 +42,7 @@ use acl_table::holder_names;
 pub(crate) use binding::Condition;
 pub(crate) use change::next_version;
 use change::oversize::Oversize;
-pub(crate) use context::Attempt;
+pub(crate) use context::CallProgress;
 pub(crate) use target::Target;
 pub(crate) use znode::{Content, Shape, Znode, count_child};
 

@@ -25,7 +25,7 @@ use crate::files::close_queue::{Close, QueuedClose, Ticket};
 use crate::ops::access::want;
 use crate::ops::files::close::hard;
 use crate::ops::{Filesystem, lookup};
-use crate::tree::Attempt;
+use crate::tree::CallProgress;
 use crate::tree::outage::POLL_PAUSE;
 
 /// PID 1, the service manager. While it is blocked, no unit starts and no user logs in.
@@ -340,7 +340,7 @@ impl<'a> PendingCall<'a> {
             _ => None,
         };
         let before = buffered();
-        let attempt = Arc::new(Attempt::default());
+        let attempt = Arc::new(CallProgress::default());
         let work = pin!(async {
             if is_early && matches!(call, Call::ReadDirectory { .. }) {
                 // With `-o early`, OPENDIR of the root succeeded before its mode was known, so the

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use znodefs::client::Operations;
 
-use super::{Attempt, Tree};
+use super::{CallProgress, Tree};
 use crate::failure::Result;
 
 /// How long a `sync` waits for the one before it, so that calls can join it. In an outage their
@@ -17,13 +17,13 @@ use crate::failure::Result;
 const BATCH_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) fn has_caught_up() -> bool {
-    Attempt::current().is_some_and(|attempt| attempt.has_caught_up.load(Ordering::Relaxed))
+    CallProgress::current().is_some_and(|attempt| attempt.has_caught_up.load(Ordering::Relaxed))
 }
 
 /// Records that the current call has had the reply to a write or a `sync`, so that it needs no
 /// further `sync`.
 pub(super) fn set_caught_up() {
-    if let Some(attempt) = Attempt::current() {
+    if let Some(attempt) = CallProgress::current() {
         attempt.has_caught_up.store(true, Ordering::Relaxed);
     }
 }

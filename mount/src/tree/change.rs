@@ -19,9 +19,9 @@ use znodefs::{Acl, CreateMode, SessionId, Stat, Zxid, path};
 use super::binding::Assumptions;
 use super::catch_up::has_caught_up;
 use super::once::Applied;
-use super::rename::{MovedZnode, RenameOperation, new_stats};
+use super::rename::{MovedZnode, NewStats, RenameOperation, new_stats};
 use super::{Content, Target, Tree};
-use crate::failure::{Failure, Result, Unless, require};
+use crate::failure::{Attempt, Failure, Result, Unless, require};
 use crate::naming::COUNTER_LENGTH;
 
 pub(super) fn unknown_outcome(path: &str) -> Failure {
@@ -315,15 +315,14 @@ impl Tree {
     }
 
     /// Sends the operations that move a source to a path or, without one, exchange two files.
-    /// Returns the new stats as far as they are known; `None` after concurrent changes.
     pub(crate) async fn rename(
         &self,
         operations: &[RenameOperation],
         targets: &[Target],
         moved: Option<(&MovedZnode, &str)>,
-    ) -> Result<Option<HashMap<String, Stat>>> {
+    ) -> Result<Attempt<NewStats>> {
         let (before, Some(first)) = (self.service.last_zxid(), operations.first()) else {
-            return Ok(None);
+            return Ok(Attempt::Retry);
         };
 
         let requests: Vec<_> = operations.iter().map(RenameOperation::request).collect();
@@ -357,10 +356,10 @@ impl Tree {
             Err(failure)
                 if matches!(failure.code(), Some(BadVersion | NoNode | NodeExists | NotEmpty)) =>
             {
-                Ok(None)
+                Ok(Attempt::Retry)
             }
             Err(Failure::Server(Error::RequestTooLarge { .. })) => Err(Errno::EXDEV.into()),
-            result => result.map(Some),
+            result => result.map(Attempt::Done),
         }
     }
 

@@ -18,7 +18,7 @@ tokio::task_local! {
 /// preconditions. Background tasks start with the default.
 #[derive(Clone, Default)]
 pub(super) struct Context {
-    pub attempt: Option<Arc<Attempt>>,
+    pub attempt: Option<Arc<CallProgress>>,
     /// The only session in which changes may be sent.
     pub session: Option<SessionId>,
     /// Preconditions, such as that the caller still has its locks. Checked before each change is
@@ -41,7 +41,7 @@ impl Context {
 
 /// What has happened so far in one attempt to serve a FUSE request.
 #[derive(Default)]
-pub(crate) struct Attempt {
+pub(crate) struct CallProgress {
     /// The number of changes that may have reached a server.
     pub(super) changes: AtomicUsize,
     /// Whether the attempt has had the reply to a write or a `sync`, so that it needs no further
@@ -49,8 +49,8 @@ pub(crate) struct Attempt {
     pub(super) has_caught_up: AtomicBool,
 }
 
-impl Attempt {
-    pub(super) fn current() -> Option<Arc<Attempt>> {
+impl CallProgress {
+    pub(super) fn current() -> Option<Arc<CallProgress>> {
         CONTEXT.try_with(|context| context.attempt.clone()).ok().flatten()
     }
 

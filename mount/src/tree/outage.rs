@@ -1,6 +1,6 @@
 //! Accesses during an outage: attributes that the kernel knows and the size of the file system are
 //! returned from memory, so that `stat`, `df` and `mountpoint` do not hang. Contents and changes
-//! wait for a server. [`Attempt`] tells whether a call that has failed may be retried.
+//! wait for a server. [`CallProgress`] tells whether a call that has failed may be retried.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use znodefs::client::Error;
 use znodefs::wire::Request;
 
-use super::{Attempt, PendingReply, Tree};
+use super::{CallProgress, PendingReply, Tree};
 use crate::failure::Result;
 use crate::naming::MARKER_PREFIX;
 
@@ -22,14 +22,14 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time between checks whether an outage has begun or ended.
 pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(100);
 
-/// Counts a change for the present [`Attempt`], unless the client gives it up without sending it.
+/// Counts a change for the present [`CallProgress`], unless the client gives it up without sending it.
 pub(super) fn counted(request: &Request<'_>, reply: PendingReply) -> PendingReply {
     use Request::*;
     let is_change = match request {
         Create(create) => !create.path.starts_with(MARKER_PREFIX),
         _ => matches!(request, Delete { .. } | SetData { .. } | SetAcl { .. } | Multi(_)),
     };
-    let Some(attempt) = is_change.then(Attempt::current).flatten() else { return reply };
+    let Some(attempt) = is_change.then(CallProgress::current).flatten() else { return reply };
     attempt.changes.fetch_add(1, Ordering::Relaxed);
     Box::pin(async move {
         let result = reply.await;

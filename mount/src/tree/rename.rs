@@ -154,6 +154,10 @@ impl RenameOperation {
     }
 }
 
+/// The stats of the znodes that a rename has created or set, by path. After a lost reply, some or all
+/// are missing.
+pub(crate) type NewStats = HashMap<String, Stat>;
+
 /// Moves a subtree. `sources` contains parents before their children. `replaced` is the stat of an
 /// empty directory at the new path, or of a file that cannot be replaced by setting its data.
 pub(crate) fn move_subtree(

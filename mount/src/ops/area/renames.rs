@@ -8,6 +8,7 @@ use znodefs::{SessionId, Stat};
 use super::{is_area, note_value, possible_lock};
 use crate::cache::Dentry;
 use crate::failure::Result;
+use crate::locks::Lifetime;
 use crate::locks::registry::Lock;
 use crate::metadata::Metadata;
 use crate::ops::Filesystem;
@@ -22,14 +23,13 @@ pub(crate) fn may_move_directory(fs: &Filesystem, source: &MovedZnode, to: u64) 
     is_held && metadata.has_area_lock_mark && is_area(fs, to)
 }
 
-/// Sets the ephemeral owner and the lock marks that a renamed znode needs at its new path. Returns
-/// whether it becomes persistent.
+/// Sets the ephemeral owner and the lock marks that a renamed znode needs at its new path.
 pub(crate) async fn adapt_lifetime(
     fs: &Filesystem,
     [from, to]: [u64; 2],
     source: &mut MovedZnode,
     (path, replaced): (&str, Option<&Znode>),
-) -> Result<bool> {
+) -> Result<Lifetime> {
     let is_own = fs.tree.own_session(&source.stat).is_some();
     let is_marked = Metadata::of(&source.acl).has_area_lock_mark;
     let is_data = is_marked && !has_pid(fs, &source.path, &source.stat);
@@ -44,7 +44,7 @@ pub(crate) async fn adapt_lifetime(
         if is_own || source.stat.ephemeral_owner == SessionId(0) {
             set_lifetime(source, fs.tree.session_id(), lock);
         }
-        return Ok(false);
+        return Ok(Lifetime::Continues);
     }
 
     let becomes_ordinary = if !is_own {
@@ -59,10 +59,11 @@ pub(crate) async fn adapt_lifetime(
         let left = fs.cache.inode(from)?;
         from != to && !has_suffix && fs.tree.is_lock_directory(&left.path, &left.znode).await?
     };
-    if becomes_ordinary {
-        set_ordinary(source);
+    if !becomes_ordinary {
+        return Ok(Lifetime::Continues);
     }
-    Ok(becomes_ordinary)
+    set_ordinary(source);
+    Ok(Lifetime::BecomesPersistent)
 }
 
 /// Checks whether a rename has put another PID into a lock, as in `mv pid.tmp lock/pid`.

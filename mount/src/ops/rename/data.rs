@@ -3,27 +3,29 @@
 
 use fuser::Errno;
 
-use super::{Name, RenameKind, checked, drop_outdated_target, renamer, targets_of};
-use crate::failure::{Result, require};
+use super::RenameKind;
+use super::name::{Name, drop_outdated_target};
+use super::plan::{check_copyable, conditions_of, renamer};
+use crate::failure::{Attempt, Result, require};
 use crate::naming::DATA;
 use crate::ops::Filesystem;
 use crate::ops::remove::save_content;
 use crate::tree::rename::{MovedZnode, RenameOperation, move_subtree};
 use crate::tree::{Shape, Target};
 
-/// Makes one attempt at a rename from or to `@data`. Returns false after concurrent changes.
+/// Makes one attempt at a rename from or to `@data`.
 pub(super) async fn try_move(
     fs: &Filesystem,
     from: &Name,
     to: &Name,
     kind: RenameKind,
-) -> Result<bool> {
+) -> Result<Attempt> {
     let shape = match from.shown == DATA {
         true => Shape::File,
         false => from.fetch(fs).await?.ok_or(Errno::ENOENT)?.1,
     };
     require(shape == Shape::File, Errno::EXDEV)?;
-    let Some(mut sources) = from.read(fs, shape).await? else { return Ok(false) };
+    let Attempt::Done(mut sources) = from.read(fs, shape).await? else { return Ok(Attempt::Retry) };
     to.confine(fs, &mut sources).await?;
     let source = &sources[0];
     require(source.data.is_some(), Errno::ENOENT)?;
@@ -46,7 +48,8 @@ pub(super) async fn try_move(
                 stat: znodefs::Stat { num_children: 0, ..source.stat },
                 ..source.clone()
             }];
-            let mut operations = checked(move_subtree(&file, &path, None, renamer(fs)), &file)?;
+            let mut operations =
+                check_copyable(move_subtree(&file, &path, None, renamer(fs)), &file)?;
             operations.truncate(1);
             operations
         }
@@ -59,18 +62,19 @@ pub(super) async fn try_move(
         false => RenameOperation::Delete { path, version },
     });
 
-    let targets = targets_of([from, to], &sources, found.map(|stat| Target::new(&*to.path, &stat)));
-    let saved = save_content(fs, to.dentry());
-    if fs.tree.rename(&operations, &targets, None).await?.is_none() {
-        return Ok(false);
+    let conditions =
+        conditions_of([from, to], &sources, found.map(|stat| Target::new(&*to.path, &stat)));
+    let keep_old_value = save_content(fs, to.dentry());
+    if fs.tree.rename(&operations, &conditions, None).await? == Attempt::Retry {
+        return Ok(Attempt::Retry);
     }
 
-    saved.await;
+    keep_old_value.await;
     drop_outdated_target(fs, to, found);
     let old = fs.cache.lock().unlinked(to.dentry());
     fs.committer.detach(old);
     // The kernel gives the new dentry to the source's inode, which belongs to another znode, so
     // expire it.
     fs.cache.lock().drop_source(from.dentry(), to.dentry(), false);
-    Ok(true)
+    Ok(Attempt::Done(()))
 }

@@ -5,19 +5,20 @@ use std::collections::HashMap;
 use fuser::Errno;
 use znodefs::{SessionId, Stat};
 
+use super::commit::raise_barriers;
+use super::name::{Name, drop_outdated_source};
 use super::permissions::{differ, may_recreate, replacing_file, restrict_target};
-use super::{
-    Name, drop_outdated_source, move_files, raise_barriers, renamer, store_moved, targets_of,
-};
+use super::plan::{conditions_of, renamer};
+use super::record::{move_files, store_moved};
 use crate::cache::{KernelView, Outcome};
-use crate::failure::{Result, require};
+use crate::failure::{Attempt, Result, require};
 use crate::ops::Filesystem;
 use crate::ops::privacy::adapt_to_rename;
 use crate::tree::rename::{MovedZnode, RenameOperation, exchange_files, move_subtree, new_acls};
 use crate::tree::{Shape, Target, Znode};
 
-/// Exchanges the data of two files. Returns false after concurrent changes.
-pub(super) async fn try_exchange(fs: &Filesystem, one: &Name, other: &Name) -> Result<bool> {
+/// Exchanges the data of two files.
+pub(super) async fn try_exchange(fs: &Filesystem, one: &Name, other: &Name) -> Result<Attempt> {
     let mut sources = Vec::new();
     let mut shapes = Vec::new();
     let mut znodes = Vec::new();
@@ -25,13 +26,18 @@ pub(super) async fn try_exchange(fs: &Filesystem, one: &Name, other: &Name) -> R
         let (znode, shape) = place.fetch(fs).await?.ok_or(Errno::ENOENT)?;
         znodes.push(znode);
         shapes.push(shape);
-        sources.extend(place.read(fs, Shape::File).await?.unwrap_or_default());
+        if let Attempt::Done(file) = place.read(fs, Shape::File).await? {
+            sources.extend(file);
+        }
     }
     require(shapes[0].is_leaf() && shapes[0] == shapes[1], Errno::EINVAL)?;
     for (place, source) in [other, one].into_iter().zip(sources.chunks_mut(1)) {
-        place.entered.iter().for_each(|directories| adapt_to_rename(fs, directories, source));
+        place
+            .directory_acls
+            .iter()
+            .for_each(|directories| adapt_to_rename(fs, directories, source));
     }
-    let [first, second] = sources.as_slice() else { return Ok(false) };
+    let [first, second] = sources.as_slice() else { return Ok(Attempt::Retry) };
     require(first.stat.ephemeral_owner == second.stat.ephemeral_owner, Errno::EINVAL)?;
 
     let operations = exchange_files(first, second).map_err(|_| Errno::EINVAL)?;
@@ -42,16 +48,18 @@ pub(super) async fn try_exchange(fs: &Filesystem, one: &Name, other: &Name) -> R
 
     for ((place, moved), target) in arrivals.into_iter().zip(&mut znodes) {
         let is_due = keeps_znodes && shapes[0] == Shape::File;
-        if is_due && !restrict_target(fs, &place.path, target, moved).await? {
-            return Ok(false);
+        if is_due && restrict_target(fs, &place.path, target, moved).await? == Attempt::Retry {
+            return Ok(Attempt::Retry);
         }
     }
-    let mut targets = targets_of([one, other], &[], None);
+    let mut conditions = conditions_of([one, other], &[], None);
     let places = [one, other].into_iter().zip(&znodes);
-    targets.extend(places.map(|(place, znode)| Target::with_acl(&place.path, &znode.stat)));
+    conditions.extend(places.map(|(place, znode)| Target::with_acl(&place.path, &znode.stat)));
 
     let pending = (fs.committer.begin_rename().await, raise_barriers(fs, &sources, other));
-    let Some(stats) = fs.tree.rename(&operations, &targets, None).await? else { return Ok(false) };
+    let Attempt::Done(stats) = fs.tree.rename(&operations, &conditions, None).await? else {
+        return Ok(Attempt::Retry);
+    };
 
     drop_outdated_source(fs, one, other, first);
     drop_outdated_source(fs, other, one, second);
@@ -69,7 +77,7 @@ pub(super) async fn try_exchange(fs: &Filesystem, one: &Name, other: &Name) -> R
     for ((place, moved), znode) in arrivals.into_iter().zip(&znodes).filter(|_| keeps_znodes) {
         store_moved(fs, place, &znode.stat, moved).await;
     }
-    Ok(true)
+    Ok(Attempt::Done(()))
 }
 
 /// Returns the operations that delete and create both files, if their permissions require that.

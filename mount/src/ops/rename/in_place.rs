@@ -3,9 +3,12 @@
 use fuser::Errno;
 use znodefs::ErrorCode;
 
-use super::{Name, checked, move_files, raise_barriers, renamer};
+use super::commit::raise_barriers;
+use super::name::Name;
+use super::plan::{check_copyable, renamer};
+use super::record::move_files;
 use crate::cache::{Inode, Outcome};
-use crate::failure::{Result, Unless};
+use crate::failure::{Attempt, Result, Unless};
 use crate::ops::{Filesystem, area};
 use crate::tree::rename::{move_subtree, new_acls};
 use crate::tree::{Shape, Target};
@@ -26,19 +29,24 @@ pub(crate) async fn make_ordinary(fs: &Filesystem, thread: u32, file: &Inode) ->
 /// Makes one attempt to create an ephemeral file again as a persistent one. Fails with `BadVersion`
 /// after concurrent changes.
 async fn try_recreate(fs: &Filesystem, thread: u32, file: &Inode, place: &Name) -> Result<()> {
-    let sources = place.read(fs, Shape::File).await.unless(ErrorCode::NoNode)?.flatten();
-    let Some(mut sources) = sources.filter(|all| file.is(&all[0].stat)) else { return Ok(()) };
+    let sources = place.read(fs, Shape::File).await.unless(ErrorCode::NoNode)?;
+    let mut sources = match sources {
+        Some(Attempt::Done(sources)) if file.is(&sources[0].stat) => sources,
+        _ => return Ok(()),
+    };
 
     let path = &*place.path;
-    let targets = [Target::with_acl(path, &sources[0].stat)];
+    let conditions = [Target::with_acl(path, &sources[0].stat)];
     area::set_ordinary(&mut sources[0]);
-    let mut operations = checked(move_subtree(&sources, path, None, renamer(fs)), &sources)?;
+    let mut operations = check_copyable(move_subtree(&sources, path, None, renamer(fs)), &sources)?;
     operations.reverse();
 
     let _pending = (fs.committer.begin_rename().await, raise_barriers(fs, &sources, place));
     let recreation = async {
-        let stats = fs.tree.rename(&operations, &targets, Some((&sources[0], path))).await?;
-        let stats = stats.ok_or_else(|| targets[0].failure(ErrorCode::BadVersion))?;
+        let stats = fs.tree.rename(&operations, &conditions, Some((&sources[0], path))).await?;
+        let Attempt::Done(stats) = stats else {
+            return Err(conditions[0].failure(ErrorCode::BadVersion));
+        };
         for ((_, acl), stat) in new_acls(&operations).zip(stats.values()) {
             let mut view = fs.cache.lock();
             view.record(Outcome::Recreated(path, *stat));

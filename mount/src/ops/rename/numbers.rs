@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use znodefs::{Acl, path};
 
-use super::Name;
+use super::name::Name;
 use crate::cache::Dentry;
 use crate::cache::inode_table::{InodeTable, number_to_store};
 use crate::metadata::Metadata;

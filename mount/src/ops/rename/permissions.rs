@@ -5,8 +5,8 @@
 use znodefs::wire::role::rule;
 use znodefs::{Acl, Permissions};
 
-use super::Name;
-use crate::failure::Result;
+use super::name::Name;
+use crate::failure::{Attempt, Result};
 use crate::metadata::Metadata;
 use crate::metadata::permission::is_masked;
 use crate::ops::Filesystem;
@@ -61,22 +61,22 @@ fn restricted(fs: &Filesystem, source: &MovedZnode, target: &[Acl]) -> Option<Ve
 }
 
 /// Restricts the ACL of a target whose znode remains, before it gets the source's data, which may
-/// be a secret. Returns false if the source has changed.
+/// be a secret.
 pub(super) async fn restrict_target(
     fs: &Filesystem,
     path: &str,
     target: &mut Znode,
     source: &MovedZnode,
-) -> Result<bool> {
-    let Some(acl) = restricted(fs, source, &target.acl) else { return Ok(true) };
+) -> Result<Attempt> {
+    let Some(acl) = restricted(fs, source, &target.acl) else { return Ok(Attempt::Done(())) };
     // Check the source first, since the target would stay restricted if the rename failed.
     if !Target::with_acl(&source.path, &source.stat).is_current(&fs.tree).await? {
-        return Ok(false);
+        return Ok(Attempt::Retry);
     }
     // If the mode cannot be stored, `store_moved` logs that.
     let znode = Target::new(path, &target.stat);
     if let Ok(Some(stat)) = fs.tree.update_acl(&znode, &acl, Some(target.stat.aversion)).await {
         (target.acl, target.stat.aversion) = (acl.into(), stat.aversion);
     }
-    Ok(true)
+    Ok(Attempt::Done(()))
 }

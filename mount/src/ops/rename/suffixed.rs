@@ -3,12 +3,15 @@
 
 use fuser::Errno;
 use znodefs::wire::request::CreateRequest;
-use znodefs::{ErrorCode, Stat, path};
+use znodefs::{Acl, ErrorCode, Stat, path};
 
-use super::{Name, RenameKind, checked, raise_barriers, renamer, targets_of};
+use super::RenameKind;
+use super::commit::raise_barriers;
+use super::name::Name;
+use super::plan::{check_copyable, conditions_of, renamer};
 use crate::cache::{Dentry, Moment, Outcome};
 use crate::caller::Caller;
-use crate::failure::{Result, require};
+use crate::failure::{Attempt, Result, require};
 use crate::metadata::{Created, Metadata};
 use crate::naming;
 use crate::naming::suffix::Suffix;
@@ -18,26 +21,21 @@ use crate::ops::{Filesystem, area};
 use crate::tree::rename::{MovedZnode, move_subtree, new_acls};
 use crate::tree::{Shape, Target, Znode};
 
-/// Returns whether a rename can create a znode with this suffix.
-pub(super) fn is_supported(suffix: Suffix) -> bool {
-    suffix.process.is_none() && !suffix.file_descriptor && !suffix.container
-}
-
-/// Makes one attempt at a rename. Returns false after concurrent changes.
+/// Makes one attempt at a rename.
 pub(super) async fn try_move(
     fs: &Filesystem,
     caller: Caller,
     [from, to]: [&Name; 2],
     suffix: Suffix,
     kind: RenameKind,
-) -> Result<bool> {
-    let Some(source) = read_source(fs, from, to).await? else { return Ok(false) };
+) -> Result<Attempt> {
+    let Attempt::Done(source) = read_source(fs, from, to).await? else { return Ok(Attempt::Retry) };
     let mut replaced = None;
     if suffix.sequential {
         file_name(fs, to, &format!("{}{}", to.path, "0".repeat(naming::COUNTER_LENGTH)))?;
     } else if let Some((found, shape)) = to.fetch(fs).await? {
         if found.is_abandoned() {
-            return fs.tree.reap(&to.path, None).await.map(|_| false);
+            return fs.tree.reap(&to.path, None).await.map(|_| Attempt::Retry);
         }
         let may_replace =
             kind == RenameKind::Replace && shape == Shape::File && from.path != to.path;
@@ -48,29 +46,22 @@ pub(super) async fn try_move(
     }
 
     let sources = std::slice::from_ref(&source);
-    let operations = checked(move_subtree(sources, &to.path, None, renamer(fs)), sources)?;
-    let mut acl = new_acls(&operations).next().map(|(_, acl)| acl.to_vec()).unwrap_or_default();
-    let metadata = Metadata::of(&acl);
-    let is_closed = metadata.created != Some(Created::Open);
-    if is_closed && fs.access.stores_metadata() && !to.is_plain && !acl.is_empty() {
-        // Other mounts see an ordinary rename, and must report the close of a new file.
-        acl = Metadata { created: Some(Created::Whole), ..metadata }.stored_in(&acl);
-    }
+    let acl = new_acl(fs, sources, to)?;
     let (mode, ttl_ms) = (suffix.create_mode(), suffix.time_to_live_ms());
     let new = CreateRequest::new(&to.path, source.data.clone(), acl, mode, ttl_ms);
     let lineage = lock_znode::lineage(fs, caller.thread, suffix).await;
 
     let pending = (fs.committer.begin_rename().await, raise_barriers(fs, sources, to));
-    let asked = fs.cache.moment();
+    let sent_at = fs.cache.moment();
     let created = match send(fs, caller, [from, to], &source, &new, replaced).await {
-        Err(failure) if failure.code().is_some_and(is_conflict) => return Ok(false),
+        Err(failure) if failure.code().is_some_and(is_conflict) => return Ok(Attempt::Retry),
         created => created?,
     };
 
     // The kernel gives the dentry with the suffix to the source's inode, so expire it.
     fs.cache.lock().drop_source(from.dentry(), to.dentry(), false);
-    let Some((path, stat)) = created else { return Ok(true) };
-    let is_current = record_created(fs, asked, to, (&path, stat), &new)?;
+    let Some((path, stat)) = created else { return Ok(Attempt::Done(())) };
+    let is_current = record_created(fs, sent_at, to, (&path, stat), &new)?;
     drop(pending);
 
     let znode = NewZnode {
@@ -88,7 +79,20 @@ pub(super) async fn try_move(
         holder_name: None,
     };
     lock_znode::register(fs, caller.thread, znode, None).await;
-    Ok(true)
+    Ok(Attempt::Done(()))
+}
+
+/// Returns the ACL of the new znode, with the source's metadata.
+fn new_acl(fs: &Filesystem, sources: &[MovedZnode], to: &Name) -> Result<Vec<Acl>> {
+    let operations = check_copyable(move_subtree(sources, &to.path, None, renamer(fs)), sources)?;
+    let mut acl = new_acls(&operations).next().map(|(_, acl)| acl.to_vec()).unwrap_or_default();
+    let metadata = Metadata::of(&acl);
+    let is_closed = metadata.created != Some(Created::Open);
+    if is_closed && fs.access.stores_metadata() && !to.omits_metadata && !acl.is_empty() {
+        // Other mounts see an ordinary rename, and must report the close of a new file.
+        acl = Metadata { created: Some(Created::Whole), ..metadata }.stored_in(&acl);
+    }
+    Ok(acl)
 }
 
 fn is_conflict(code: ErrorCode) -> bool {
@@ -104,18 +108,20 @@ fn file_name(fs: &Filesystem, to: &Name, znode: &str) -> Result<String> {
 
 /// Reads the source, without what only holds for its present znode. Fails with `EXDEV` unless it is
 /// a closed regular file, since open files could not move with it.
-async fn read_source(fs: &Filesystem, from: &Name, to: &Name) -> Result<Option<MovedZnode>> {
-    let (meant, shape) = from.find(fs).await?;
+async fn read_source(fs: &Filesystem, from: &Name, to: &Name) -> Result<Attempt<MovedZnode>> {
+    let (looked_up, shape) = from.find(fs).await?;
     let is_open = fs.cache.inodes().at_path(&from.path).any(|inode| inode.is_open());
     require(shape == Shape::File && !is_open, Errno::EXDEV)?;
-    let Some(mut sources) = from.read(fs, shape).await? else { return Ok(None) };
+    let Attempt::Done(mut sources) = from.read(fs, shape).await? else { return Ok(Attempt::Retry) };
     to.confine(fs, &mut sources).await?;
-    let Some(mut source) = sources.pop().filter(|it| meant.is(&it.stat)) else { return Ok(None) };
+    let Some(mut source) = sources.pop().filter(|it| looked_up.is(&it.stat)) else {
+        return Ok(Attempt::Retry);
+    };
     let is_ours = source.stat.ephemeral_owner.0 == 0 || fs.tree.own_session(&source.stat).is_some();
     require(is_ours && !source.is_directory(), Errno::EXDEV)?;
     area::set_ordinary(&mut source);
     source.acl = Metadata { inode: None, ..Metadata::of(&source.acl) }.stored_in(&source.acl);
-    Ok(Some(source))
+    Ok(Attempt::Done(source))
 }
 
 /// Sends the multi, and ends the locks that the source and a replaced target were.
@@ -128,11 +134,11 @@ async fn send(
     replaced: Option<Target>,
 ) -> Result<Option<(String, Stat)>> {
     let replaces = replaced.is_some();
-    let targets = targets_of([from, to], std::slice::from_ref(source), replaced);
+    let conditions = conditions_of([from, to], std::slice::from_ref(source), replaced);
 
     let (mut created, mut old) = (None, None);
     let creation = Box::pin(async {
-        created = fs.tree.create_from(source, new, replaces, &targets).await?;
+        created = fs.tree.create_from(source, new, replaces, &conditions).await?;
         Ok(())
     });
     let replacement = async {
@@ -154,7 +160,7 @@ async fn send(
 /// is known not to have changed since.
 fn record_created(
     fs: &Filesystem,
-    asked: Moment,
+    sent_at: Moment,
     to: &Name,
     (path, stat): (&str, Stat),
     new: &CreateRequest<'_>,
@@ -167,7 +173,7 @@ fn record_created(
         view.record(Outcome::Gone(number));
     }
     let dentry = Dentry::new(to.parent, &name);
-    let (inode, as_of) = view.created(asked, dentry, path, znode, new.data.clone());
+    let (inode, as_of) = view.created(sent_at, dentry, path, znode, new.data.clone());
     view.report_under_own_name(&inode, fs.tree.service().last_zxid());
     drop(view);
     fs.forget(inode.number, 1);
