@@ -70,8 +70,9 @@ fn origins(root: &str) -> HashMap<&str, &str> {
 }
 
 /// The folders with a table of layers: each with the file and the path of its root module.
-const LAYERED: [(&str, &str, &str); 6] = [
+const LAYERED: [(&str, &str, &str); 7] = [
     ("mount/src", "mount/src/lib.rs", "crate::"),
+    ("mount/src/files", "mount/src/files.rs", "crate::files::"),
     ("mount/src/process", "mount/src/process.rs", "crate::process::"),
     ("server/src", "server/src/lib.rs", "crate::"),
     ("src", "src/lib.rs", "crate::"),

@@ -10,25 +10,11 @@
 
 use super::FileHandle;
 use super::commit::{CommitContext, Committer};
+use super::open_file::usage::Usage;
 use super::policy::Trigger;
 use crate::caller::output::WrittenFile;
 use crate::caller::processes::Opening;
 use crate::caller::{Caller, exists};
-
-/// How the process that has opened a file for writing uses it, which decides when a close commits.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Usage {
-    #[default]
-    Unknown,
-    /// The opener writes the file itself. Each of its closes commits, without reading `/proc`.
-    Direct,
-    /// A shell's `> f`: before the first write, the opener had the file only as standard output or
-    /// error. Only the opener's last close commits.
-    Redirection {
-        /// The thread that has written last.
-        writer: Option<u32>,
-    },
-}
 
 /// What remains of an open file in the process that closes a descriptor of it.
 #[derive(Default)]

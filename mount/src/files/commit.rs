@@ -3,13 +3,13 @@
 //! Commits are not cancel safe: the future owns the changes that it has taken out of the buffer.
 
 mod interim;
-mod logs;
-mod losses;
 mod marks;
+mod problems;
 mod rebase;
-pub(crate) mod times;
+mod send;
+mod times;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -17,24 +17,27 @@ use fuser::Errno;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockReadGuard};
 use znodefs::client::{Error, Operations};
-use znodefs::{ErrorCode, Permissions, Stat};
+use znodefs::{ErrorCode, Stat};
 
 use super::changes::Changes;
 use super::close_queue::CloseQueue;
+use super::file_handle::Fences;
 use super::incomplete::IncompleteFiles;
-use super::looks::EarlyLook;
+use super::losses::Losses;
 use super::open_file::stream::Due;
+use super::open_file::usage::EarlyLook;
 use super::open_file::{Commit, Value};
 use super::policy::{ErrorRecipient, Relation, Trigger, decide};
-use super::timer::CommitTimer;
+use super::rewrites::Rewrites;
 use super::{FileHandle, OpenFiles};
 use crate::cache::view::aliases::Relayed;
 use crate::cache::{Arrival, Cache, Inode, Moment, Outcome};
 use crate::caller::is_thread_of;
-use crate::failure::{Failure, Result, Unless};
+use crate::failure::{Failure, Result};
 use crate::locks::Locks;
+use crate::locks::registry::{Fence, Lock};
 use crate::metadata::permission::ProvedIdentities;
-use crate::tree::{Content, Target, Tree, next_version};
+use crate::tree::{Content, Tree, next_version};
 
 /// How often a read or a commit is retried in a new session after the session has expired.
 pub(crate) const EXPIRIES_MAX: u32 = 3;
@@ -80,7 +83,7 @@ pub(crate) struct Committer {
     pub(super) locks: Arc<Locks>,
     /// The handles that were written under a lock, including closed ones until their last commit.
     pub(super) fenced: Mutex<Vec<Weak<FileHandle>>>,
-    pub timer: CommitTimer,
+    pub(super) is_timer_set: AtomicBool,
     pub closes: CloseQueue,
     identities: ProvedIdentities,
     stores_metadata: bool,
@@ -89,8 +92,8 @@ pub(crate) struct Committer {
     renaming: RwLock<()>,
     pub(super) changes: AtomicU64,
     commits: AtomicU64,
-    rewrites: Mutex<logs::Rewrites>,
-    losses: Mutex<losses::Losses>,
+    rewrites: Mutex<Rewrites>,
+    losses: Mutex<Losses>,
     pub incomplete: Mutex<IncompleteFiles>,
 }
 
@@ -109,7 +112,7 @@ impl Committer {
             files,
             locks,
             fenced: Mutex::default(),
-            timer: CommitTimer::default(),
+            is_timer_set: AtomicBool::new(false),
             closes: CloseQueue::default(),
             identities,
             stores_metadata,
@@ -124,15 +127,6 @@ impl Committer {
 
     pub(crate) fn commits(&self) -> u64 {
         self.commits.load(Ordering::Relaxed)
-    }
-
-    /// Describes files with costly appends and recent losses of buffered data, for
-    /// `@status/problems`.
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let now = self.tree.now();
-        let logs = self.rewrites.lock();
-        let logs = logs.excessive(now).into_iter().map(logs::describe);
-        logs.chain(self.losses.lock().problems(now)).collect()
     }
 
     /// Gives a write or truncation its mount-wide sequence number, which orders the commits.
@@ -396,6 +390,20 @@ impl Committer {
                 .is_some_and(|it| view.pending_renames().is_misreported(it))
     }
 
+    /// Returns whether the file was locked through this open file, or created as `NAME@fd`.
+    pub(super) fn is_locked(&self, file: &FileHandle) -> bool {
+        let is_own = |lock: &Lock| lock.holder.file().is_some_and(|it| it.opening == file.opening);
+        let has_mark = file.lock_mark().is_some();
+        has_mark || file.owner.is_some() && self.locks.registry().all().any(is_own)
+    }
+
+    /// Returns the locks whose loss drops the next commit of a file.
+    pub(crate) fn fences_of_commit(&self, file: &FileHandle) -> Vec<Arc<Fence>> {
+        let Fences { mut all, unfenced, .. } = file.fences().clone();
+        all.extend(unfenced.into_iter().filter(|_| self.closes.count_of(file) > 0));
+        all
+    }
+
     fn is_open(&self, file: &FileHandle) -> bool {
         self.files.of(file.inode).iter().any(|open| std::ptr::eq(&**open, file))
             && !self.closes.is_released(file)
@@ -451,117 +459,6 @@ impl Committer {
         file.state().end_commit(value);
         self.commits.fetch_add(1, Ordering::Relaxed);
         self.cache.lock().record(Outcome::Shown(inode.number, &content));
-    }
-
-    /// Lets a program write a file that it has created without write permission, as `cp`, tar and
-    /// git do. Servers check the ACL at the commit, so the mount grants itself access meanwhile.
-    async fn send_as_creator(
-        &self,
-        file: &FileHandle,
-        target: &Target,
-        commit: &Commit,
-        stage: CommitKind,
-    ) -> Result<Content> {
-        let result = match stage {
-            CommitKind::Interim => Box::pin(self.send_interim(file, target, commit)).await,
-            CommitKind::Complete | CommitKind::Completion => {
-                self.send(file.inode, target, commit).await
-            }
-        };
-        let is_denied = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::NoAuth));
-        if !is_denied || self.identities.is_empty() || !file.state().overrides_mode() {
-            return result;
-        }
-        let (acl, stat) = self.tree.get_acl(&target.path).await?;
-        let Some(wider) = self.identities.with_own(&acl, Permissions::WRITE) else { return result };
-        let Some(widened) = self.tree.update_acl(target, &wider, Some(stat.aversion)).await? else {
-            return result;
-        };
-        let result = self.send(file.inode, target, commit).await;
-        let restored = self.tree.update_acl(target, &acl, Some(widened.aversion)).await;
-        match restored.unless(ErrorCode::NoNode).map(Option::flatten) {
-            // The new ACL version is part of the ctime, which must be final when the close returns.
-            Ok(stat) => {
-                stat.into_iter().for_each(|it| self.acl_stored(file.inode, acl.clone(), it))
-            }
-            Err(error) => tracing::error!(
-                path = %target.path, %error,
-                "cannot restrict the ACL: this mount's identity keeps write permission; repeat the \
-                 chmod"
-            ),
-        }
-        result
-    }
-
-    /// Sets the data of a znode. Changes that do not depend on what was read are applied to the
-    /// newest value, again after concurrent changes.
-    pub(crate) async fn send(
-        &self,
-        inode: u64,
-        target: &Target,
-        commit: &Commit,
-    ) -> Result<Content> {
-        let path = &*target.path;
-        let (changes, mut base) = match commit {
-            Commit::Replace(data) => {
-                self.check_not_replaced(inode, target)?;
-                return self.tree.replace_data(target, Some(data.clone())).await;
-            }
-            Commit::Modify { changes, base } => (changes, base.clone()),
-            Commit::ReadModify { changes, base } => (changes, Some(base.clone())),
-        };
-        loop {
-            let base = match base.take() {
-                Some(base) => base,
-                None => Value::of(self.tree.content_of(target).await?),
-            };
-            if let Some(content) = self.apply(inode, target, changes, base).await? {
-                return Ok(content);
-            }
-            self.check_not_replaced(inode, target)?;
-            if let Commit::ReadModify { .. } = commit {
-                let reason = "the value has changed since it was read";
-                return Err(Failure::explained(Errno::ESTALE, path, reason));
-            }
-        }
-    }
-
-    /// Fails if the inode's file was removed or replaced. `mv new f` may keep the znode of `f` and
-    /// only set its data, which no check of the czxid detects. But the watch events of that rename
-    /// arrive before any reply with the new version, so the inode table knows.
-    fn check_not_replaced(&self, inode: u64, target: &Target) -> Result<()> {
-        self.cache
-            .inodes()
-            .get(inode)
-            .filter(|it| it.is_live())
-            .map(drop)
-            .ok_or_else(|| target.missing())
-    }
-
-    async fn apply(
-        &self,
-        inode: u64,
-        target: &Target,
-        changes: &Changes,
-        base: Value,
-    ) -> Result<Option<Content>> {
-        self.check_not_replaced(inode, target)?;
-        if changes.length(base.data.len()) > self.tree.value_length_max(&target.path) {
-            return Err(self.too_large(&target.path));
-        }
-        let data = Some(Bytes::from(changes.apply(&base.data)));
-        let appended_at = changes.is_append().then_some(base.data.len());
-        appended_at.inspect(|length| self.count_append(&target.path, *length));
-        self.tree.update_data(target, data, base.version, appended_at).await
-    }
-
-    pub(crate) fn too_large(&self, path: &str) -> Failure {
-        let reason = format!(
-            "value too large: limit {} bytes (mount with -o jute_maxbuffer=BYTES if the servers' \
-             jute.maxbuffer is higher)",
-            self.tree.value_length_max(path)
-        );
-        Failure::explained(Errno::EFBIG, path, reason)
     }
 
     /// Makes the open files of a removed inode share its content, including their changes.

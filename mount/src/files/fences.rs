@@ -8,42 +8,13 @@ use znodefs::client::Operations;
 
 use super::FileHandle;
 use super::commit::Committer;
+use super::file_handle::{Fences, Writer};
 use super::policy::Trigger;
 use crate::caller::processes::{Opening, Processes, TICK, inspect};
 use crate::failure::Result;
-use crate::formats::{convert, v1};
 use crate::locks::registry::{Fence, Lock, LockId};
 use crate::locks::table::LockKey;
 use crate::tree::outage::POLL_PAUSE;
-
-/// The fences of the locks to which the pending changes of an open file belong.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Fences {
-    pub all: Vec<Arc<Fence>>,
-    /// The thread whose locks these are. `None` if the buffer has only a truncation that no holder
-    /// has made: losing a lock drops that truncation, but releasing the lock does not commit it.
-    writer: Option<Writer>,
-    /// With `-o hard`, the [unfenced](crate::locks::unfenced) locks of the last writer. Their loss
-    /// only stops a close that waits in the queue. They are determined at the write, since reading
-    /// `/proc` in a `FLUSH` blocks if the caller is in execve(2).
-    pub unfenced: Vec<Arc<Fence>>,
-}
-
-/// The key under which a handle caches its writer's locks. These change if the lock registry does,
-/// if the thread closes a file, or if its ID is reused. The mount sees only the registry, so the
-/// key also expires with each clock tick.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Writer {
-    thread: u32,
-    generation: u64,
-    tick: u64,
-}
-
-impl Fences {
-    fn is_under(&self, fences: &[Arc<Fence>]) -> bool {
-        self.all.iter().map(|it| it.id).eq(fences.iter().map(|it| it.id))
-    }
-}
 
 impl Committer {
     fn writer(&self, thread: u32) -> Writer {
@@ -146,13 +117,6 @@ impl Committer {
         Ok(())
     }
 
-    /// Returns the locks whose loss drops the next commit of a file.
-    pub(crate) fn fences_of_commit(&self, file: &FileHandle) -> Vec<Arc<Fence>> {
-        let Fences { mut all, unfenced, .. } = file.fences().clone();
-        all.extend(unfenced.into_iter().filter(|_| self.closes.count_of(file) > 0));
-        all
-    }
-
     pub(crate) fn has_uncommitted_under(&self, fence: &Fence) -> bool {
         self.files_under(fence)
             .iter()
@@ -241,6 +205,3 @@ impl Committer {
         files.into_iter().filter(is_under).collect()
     }
 }
-
-convert!(struct Fences = v1::Fences { all, writer } unsaved { unfenced });
-convert!(struct Writer = v1::Writer { thread, generation, tick });

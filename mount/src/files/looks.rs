@@ -3,21 +3,8 @@
 //! the event again.
 
 use super::FileHandle;
+use super::open_file::usage::EarlyLook;
 use crate::caller::Caller;
-use crate::formats::{convert, v2};
-
-/// Whether a program has read a file or its attributes between a write and its commit, and so which
-/// inotify events the commit must raise again.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum EarlyLook {
-    /// No read since the last write, whose `IN_MODIFY` makes watchers read again.
-    #[default]
-    None,
-    /// The read came after `IN_MODIFY` but before a close, so before the kernel's `IN_CLOSE_WRITE`.
-    AfterModify,
-    /// The read may have come after `IN_CLOSE_WRITE`, which the kernel raises before `RELEASE`.
-    MaybeAfterClose,
-}
 
 impl FileHandle {
     /// Records that a program reads the file without seeing this handle's uncommitted changes.
@@ -50,5 +37,3 @@ impl FileHandle {
         if state.is_changed() { state.look } else { std::mem::take(&mut state.look) }
     }
 }
-
-convert!(enum EarlyLook = v2::EarlyLook { None, AfterModify, MaybeAfterClose });

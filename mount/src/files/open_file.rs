@@ -2,17 +2,17 @@
 //! values and performs commits.
 
 pub(crate) mod stream;
+pub(super) mod usage;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::changes::Changes;
-use super::closes::Usage;
-use super::looks::EarlyLook;
 use crate::formats::{convert, v1};
 use crate::tree::Content;
 use stream::Stream;
+use usage::{EarlyLook, Usage};
 
 /// How a file was opened.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,8 +1,8 @@
 //! The commit policy: which open files a system call commits, and who gets the error. No I/O. The
 //! table in `docs/semantics.md` is tested against it.
 
-use super::closes::Usage;
 use super::open_file::OpenFile;
+use super::open_file::usage::Usage;
 
 /// An event that may commit open files. Each variant's comment names a program that needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use znodefs::Zxid;
 
 use super::FileHandle;
-use super::closes::Usage;
 use super::commit::Committer;
+use super::open_file::usage::Usage;
 use crate::formats::Convert;
 use crate::formats::v1::{self, SavedFile, SavedHandles};
 use crate::formats::v2::FileAdditions;

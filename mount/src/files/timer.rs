@@ -2,7 +2,7 @@
 //! commit or warn about.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::Errno;
@@ -13,25 +13,19 @@ use super::commit::{CommitContext, Committer};
 use super::open_file::stream::Due;
 use super::policy::{ErrorRecipient, Trigger};
 use crate::failure::Failure;
-use crate::locks::registry::Lock;
 
 const TICK: Duration = Duration::from_millis(100);
-
-#[derive(Default)]
-pub(crate) struct CommitTimer {
-    is_set: AtomicBool,
-}
 
 impl Committer {
     /// Arms the timer of interim commits. Call this after anything that may make such a commit due.
     pub(crate) fn set_timer(self: &Arc<Self>) {
-        if self.tree.behavior().no_stream || self.timer.is_set.swap(true, Ordering::SeqCst) {
+        if self.tree.behavior().no_stream || self.is_timer_set.swap(true, Ordering::SeqCst) {
             return;
         }
         let this = self.clone();
         tokio::spawn(async move {
             this.tree.sleep(TICK).await;
-            this.timer.is_set.store(false, Ordering::SeqCst);
+            this.is_timer_set.store(false, Ordering::SeqCst);
             this.tick();
         });
     }
@@ -93,13 +87,6 @@ impl Committer {
         }
         let is_locked = self.is_locked(file);
         file.state().due(self.tree.now(), is_locked)
-    }
-
-    /// Returns whether the file was locked through this open file, or created as `NAME@fd`.
-    pub(super) fn is_locked(&self, file: &FileHandle) -> bool {
-        let is_own = |lock: &Lock| lock.holder.file().is_some_and(|it| it.opening == file.opening);
-        let has_mark = file.lock_mark().is_some();
-        has_mark || file.owner.is_some() && self.locks.registry().all().any(is_own)
     }
 
     async fn commit_due(&self, file: &FileHandle, trigger: Trigger) {

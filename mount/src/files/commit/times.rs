@@ -11,27 +11,9 @@ use crate::cache::{Inode, Outcome};
 use crate::failure::Result;
 use crate::files::FileHandle;
 use crate::files::open_file::Commit;
-use crate::formats::{convert, v1};
 use crate::kernel::Forget;
 use crate::metadata::{Metadata, Times};
 use crate::tree::{Content, Target, Znode, next_version};
-
-/// The mtime and atime to store with a file's next commit, in nanoseconds since 1970.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PendingTimes {
-    /// `None` if the file was changed after the program had set this mtime.
-    pub modified: Option<i128>,
-    pub accessed: i128,
-}
-
-impl PendingTimes {
-    /// Returns the times to store for the value with this version.
-    pub(crate) fn of_version(self, version: i32) -> Times {
-        let version = if self.modified.is_some() { version } else { -1 };
-        let modified = self.modified.unwrap_or(self.accessed);
-        Times { modified, accessed: self.accessed, version, cversion: 0 }
-    }
-}
 
 impl Committer {
     /// Keeps a file's times as they were `before` the mount has set its unchanged data again, with
@@ -110,5 +92,3 @@ impl Committer {
         None
     }
 }
-
-convert!(struct PendingTimes = v1::PendingTimes { modified, accessed });

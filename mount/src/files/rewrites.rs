@@ -1,16 +1,10 @@
-//! What commits mean for logs: each append sends the whole value, and a rotation on another machine
-//! may remove a file that a daemon still has open.
+//! Detects logs that are costly, since each append sends the whole value again.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use znodefs::{SessionId, escape};
-
-use super::Committer;
-use crate::cache::Inode;
-use crate::files::FileHandle;
-use crate::files::open_file::Commit;
+use znodefs::escape;
 
 /// Each append sends the file's old bytes again. Above this many bytes per second for one file, the
 /// mount warns.
@@ -34,7 +28,7 @@ struct LeakyBucket {
 impl Rewrites {
     /// Records an append to a value of this length. Returns true when the file begins to exceed the
     /// tolerated rate.
-    fn count(&mut self, path: &Arc<str>, length: usize, now: Duration) -> bool {
+    pub(super) fn count(&mut self, path: &Arc<str>, length: usize, now: Duration) -> bool {
         self.0.retain(|_, bucket| bucket.empty_at > now);
         let bucket = self
             .0
@@ -63,38 +57,6 @@ pub(super) fn describe(path: &str) -> String {
          (rotate it at a few KiB, or keep the log on a local disk)",
         escape::whole(path)
     )
-}
-
-impl Committer {
-    /// Records that an append sends a value of this length again.
-    pub(super) fn count_append(&self, path: &Arc<str>, length: usize) {
-        if self.rewrites.lock().count(path, length, self.tree.now()) {
-            tracing::warn!("{}", describe(path));
-        }
-    }
-
-    /// Reports as lost the data that is written to a file which another client has removed or
-    /// replaced.
-    pub(super) fn report_removed(&self, file: &FileHandle, inode: &Inode, commit: &Commit) {
-        if commit.clone().into_changes().has_data() {
-            let event = match inode.lifecycle.is_superseded() {
-                true => "replaced an open file; further writes",
-                false => "removed an open log; further lines",
-            };
-            self.report_loss(file, format_args!("another client has {event} are not stored"));
-        }
-    }
-}
-
-impl FileHandle {
-    /// Returns whether writes through this handle still succeed, in memory, after another client
-    /// has replaced the file, or has deleted a log as in `mv log log.1; gzip log.1`. If the file
-    /// may live on under an unknown name, writes fail instead, so that the writer notices the loss.
-    pub(crate) fn outlives(&self, inode: &Inode) -> bool {
-        let is_persistent = inode.znode.stat.ephemeral_owner == SessionId(0);
-        inode.lifecycle.is_superseded()
-            || inode.lifecycle.is_plain_deletion() && is_persistent && self.state().is_log()
-    }
 }
 
 #[cfg(test)]

@@ -1,15 +1,10 @@
-//! Reports buffered data that the mount drops. Many programs ignore the result of close(2), so each
-//! loss goes to the log, `@status/problems` and a counter, even if a program has got the error.
+//! Counts the buffered data that the mount has dropped, and lists the latest losses.
 
 use std::collections::VecDeque;
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use znodefs::escape;
-
-use super::Committer;
-use crate::files::FileHandle;
 
 /// How long a loss of buffered data stays listed in `@status/problems`.
 const LISTED_FOR: Duration = Duration::from_secs(60 * 60);
@@ -20,7 +15,7 @@ const REFUSAL: &str = "; its rename was refused (write it again, or remove it)";
 /// The buffered data that this mount has had to drop. No I/O; time is an input.
 #[derive(Default)]
 pub(super) struct Losses {
-    count: usize,
+    pub count: usize,
     /// The last loss of each path, oldest first.
     latest: VecDeque<Loss>,
 }
@@ -34,12 +29,12 @@ struct Loss {
 }
 
 impl Losses {
-    fn record(&mut self, path: Arc<str>, reason: String, time: Duration) {
+    pub(super) fn record(&mut self, path: Arc<str>, reason: String, time: Duration) {
         self.count += 1;
         self.list(Loss { path, reason: Some(reason), was_rename_refused: false, time });
     }
 
-    fn record_refusal(&mut self, path: Arc<str>, time: Duration) {
+    pub(super) fn record_refusal(&mut self, path: Arc<str>, time: Duration) {
         let reason = self.latest.iter().find(|it| it.path == path).and_then(|it| it.reason.clone());
         self.list(Loss { path, reason, was_rename_refused: true, time });
     }
@@ -59,47 +54,6 @@ impl Losses {
             let remedy = if loss.was_rename_refused { REFUSAL } else { "" };
             format!("data written to {} was lost: {reason}{remedy}", escape::whole(&loss.path))
         })
-    }
-}
-
-impl Committer {
-    /// Reports that buffered changes of an open file are dropped. The log gets each reason once in
-    /// a row for the open file, so that a loop of writes does not fill it.
-    pub(crate) fn report_loss(&self, file: &FileHandle, reason: impl Display) {
-        let path = self.cache.inode(file.inode).map_or("an unknown file".into(), |it| it.path);
-        let reason = reason.to_string();
-        if std::mem::replace(&mut *file.logged_loss.lock(), reason.clone()) != reason {
-            tracing::error!(%path, "written data lost: {reason}");
-        }
-        self.losses.lock().record(path, reason, self.tree.now());
-        self.mark_incomplete(file);
-    }
-
-    /// Lists an incomplete file again, since its rename may be refused long after the loss.
-    pub(crate) fn report_refused_rename(&self, path: Arc<str>) {
-        self.losses.lock().record_refusal(path, self.tree.now());
-    }
-
-    /// Keeps a file from replacing another, since it lacks changes that its writer has made.
-    pub(crate) fn mark_incomplete(&self, file: &FileHandle) {
-        if let Ok(inode) = self.cache.live_inode(file.inode) {
-            let as_of = self.tree.service().last_zxid().max(inode.znode.stat.mzxid);
-            self.incomplete.lock().dropped(&inode.path, file.opening, as_of);
-        }
-    }
-
-    /// See [`IncompleteFiles::written`](super::IncompleteFiles::written).
-    pub(crate) fn note_written(&self, file: &FileHandle, begins: bool) {
-        if self.incomplete.lock().is_empty() {
-            return;
-        }
-        if let Ok(inode) = self.cache.live_inode(file.inode) {
-            self.incomplete.lock().written(&inode.path, file.opening, begins);
-        }
-    }
-
-    pub(crate) fn loss_count(&self) -> usize {
-        self.losses.lock().count
     }
 }
 

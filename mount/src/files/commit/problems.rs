@@ -1,0 +1,81 @@
+//! Reports costly appends, and buffered data that the mount drops. Many programs ignore the result of
+//! close(2), so each loss goes to the log, `@status/problems` and a counter, even if a program has got
+//! the error.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use super::Committer;
+use crate::cache::Inode;
+use crate::files::FileHandle;
+use crate::files::open_file::Commit;
+use crate::files::rewrites::describe;
+
+impl Committer {
+    /// Describes files with costly appends and recent losses of buffered data, for
+    /// `@status/problems`.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let now = self.tree.now();
+        let logs = self.rewrites.lock();
+        let logs = logs.excessive(now).into_iter().map(describe);
+        logs.chain(self.losses.lock().problems(now)).collect()
+    }
+
+    /// Records that an append sends a value of this length again.
+    pub(super) fn count_append(&self, path: &Arc<str>, length: usize) {
+        if self.rewrites.lock().count(path, length, self.tree.now()) {
+            tracing::warn!("{}", describe(path));
+        }
+    }
+
+    /// Reports as lost the data that is written to a file which another client has removed or
+    /// replaced.
+    pub(super) fn report_removed(&self, file: &FileHandle, inode: &Inode, commit: &Commit) {
+        if commit.clone().into_changes().has_data() {
+            let event = match inode.lifecycle.is_superseded() {
+                true => "replaced an open file; further writes",
+                false => "removed an open log; further lines",
+            };
+            self.report_loss(file, format_args!("another client has {event} are not stored"));
+        }
+    }
+
+    /// Reports that buffered changes of an open file are dropped. The log gets each reason once in
+    /// a row for the open file, so that a loop of writes does not fill it.
+    pub(crate) fn report_loss(&self, file: &FileHandle, reason: impl Display) {
+        let path = self.cache.inode(file.inode).map_or("an unknown file".into(), |it| it.path);
+        let reason = reason.to_string();
+        if std::mem::replace(&mut *file.logged_loss.lock(), reason.clone()) != reason {
+            tracing::error!(%path, "written data lost: {reason}");
+        }
+        self.losses.lock().record(path, reason, self.tree.now());
+        self.mark_incomplete(file);
+    }
+
+    /// Lists an incomplete file again, since its rename may be refused long after the loss.
+    pub(crate) fn report_refused_rename(&self, path: Arc<str>) {
+        self.losses.lock().record_refusal(path, self.tree.now());
+    }
+
+    /// Keeps a file from replacing another, since it lacks changes that its writer has made.
+    pub(crate) fn mark_incomplete(&self, file: &FileHandle) {
+        if let Ok(inode) = self.cache.live_inode(file.inode) {
+            let as_of = self.tree.service().last_zxid().max(inode.znode.stat.mzxid);
+            self.incomplete.lock().dropped(&inode.path, file.opening, as_of);
+        }
+    }
+
+    /// See [`IncompleteFiles::written`](super::IncompleteFiles::written).
+    pub(crate) fn note_written(&self, file: &FileHandle, begins: bool) {
+        if self.incomplete.lock().is_empty() {
+            return;
+        }
+        if let Ok(inode) = self.cache.live_inode(file.inode) {
+            self.incomplete.lock().written(&inode.path, file.opening, begins);
+        }
+    }
+
+    pub(crate) fn loss_count(&self) -> usize {
+        self.losses.lock().count
+    }
+}

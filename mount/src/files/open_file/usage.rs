@@ -1,0 +1,33 @@
+//! What the mount has seen programs do with an open file: its writer, and its readers.
+
+use crate::formats::{convert, v2};
+
+/// How the process that has opened a file for writing uses it, which decides when a close commits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Usage {
+    #[default]
+    Unknown,
+    /// The opener writes the file itself. Each of its closes commits, without reading `/proc`.
+    Direct,
+    /// A shell's `> f`: before the first write, the opener had the file only as standard output or
+    /// error. Only the opener's last close commits.
+    Redirection {
+        /// The thread that has written last.
+        writer: Option<u32>,
+    },
+}
+
+/// Whether a program has read a file or its attributes between a write and its commit, and so which
+/// inotify events the commit must raise again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum EarlyLook {
+    /// No read since the last write, whose `IN_MODIFY` makes watchers read again.
+    #[default]
+    None,
+    /// The read came after `IN_MODIFY` but before a close, so before the kernel's `IN_CLOSE_WRITE`.
+    AfterModify,
+    /// The read may have come after `IN_CLOSE_WRITE`, which the kernel raises before `RELEASE`.
+    MaybeAfterClose,
+}
+
+convert!(enum EarlyLook = v2::EarlyLook { None, AfterModify, MaybeAfterClose });
