@@ -186,6 +186,7 @@ impl Committer {
         }
     }
 
+    /// Commits a handle, after the older truncations of other handles, which would erase its change.
     pub(super) async fn commit_in_order(
         &self,
         file: &FileHandle,
@@ -230,6 +231,8 @@ impl Committer {
         }
     }
 
+    /// Commits one handle: takes its changes out of the buffer, and sends them until they are in the
+    /// tree or have failed for good.
     async fn commit_alone(
         &self,
         file: &FileHandle,
@@ -238,14 +241,14 @@ impl Committer {
     ) -> Result<()> {
         let _turn = file.committing.lock().await;
         debug_assert!(!file.state().has_commit_in_flight(), "a commit was cancelled");
+        // First, since the buffer may still hold an append that the servers have applied.
         self.resolve_in_doubt_append(file).await?;
         let Some((mut pending, mut stage)) = self.begin(file, trigger) else { return Ok(()) };
         let fences = self.fences_of_commit(file);
+
         let mut expiries = 0;
         let failure = loop {
-            let asked = self.cache.moment();
-            let gone =
-                |path: &str| Failure::explained(Errno::ESTALE, path, "the file no longer exists");
+            let sent_at = self.cache.moment();
             let inode = match self.cache.inode(file.inode) {
                 Ok(inode) if inode.is_live() => inode,
                 // The file was unlinked through this mount, and stays usable in memory.
@@ -258,9 +261,11 @@ impl Committer {
                     self.commit_removed(file, &inode, pending);
                     return Ok(());
                 }
-                Ok(inode) => break gone(&inode.path),
+                Ok(inode) => break gone(&inode),
                 Err(failure) => break failure,
             };
+
+            // The writer's locks are conditions of the commit, and so is their session.
             let session = self.tree.session_id();
             if file.check_session(session).is_err() {
                 break Error::SessionExpired.into();
@@ -270,18 +275,17 @@ impl Committer {
                 self.send_with_times(file, &inode.target(), &pending, stage).await
             };
             let send = self.locks.guard_commit(&fences, &inode.path, Box::pin(send));
+
             match self.tree.bound_to(file.needs_session().then_some(session), send).await {
                 Ok(content) => {
                     let stat = content.stat;
-                    self.keep_committed(file, &inode, asked, content, &pending);
-                    let again = self.conclude(file, &inode.path, &pending, stage, stat).await;
+                    self.keep_committed(file, &inode, sent_at, content, &pending);
+                    let completion = self.conclude(file, &inode.path, &pending, stage, stat).await;
                     if stage == CommitKind::Completion {
                         self.hide_completion(&inode, stat);
                     }
-                    match again {
-                        Some(again) => (pending, stage) = (again, CommitKind::Completion),
-                        None => return Ok(()),
-                    }
+                    let Some(completion) = completion else { return Ok(()) };
+                    (pending, stage) = (completion, CommitKind::Completion);
                 }
                 // An interim commit is not retried here: the timer first finds out whether it was
                 // applied.
@@ -291,23 +295,33 @@ impl Committer {
                     expiries += 1
                 }
                 Err(failure) if failure.code() == Some(ErrorCode::NoNode) => {
-                    // A local rename may have moved the znode, and not yet have updated the inode
-                    // table.
-                    drop(self.renaming.write().await);
-                    let mut view = self.cache.lock();
-                    view.move_late_inodes(&inode.path);
-                    let is_same = |now: &Inode| now.is_in_place_of(&inode) && now.is_live();
-                    if view.inodes().get(file.inode).is_none_or(is_same) {
-                        view.record(Outcome::Found(file.inode, None));
-                        if !view.inodes().get(file.inode).is_some_and(|now| file.outlives(now)) {
-                            break gone(&inode.path);
-                        }
+                    if let Err(failure) = self.follow_missing_znode(file, &inode).await {
+                        break failure;
                     }
                 }
                 Err(failure) => break failure,
             }
         };
+
         self.fail(file, (pending, stage), recipient, failure)
+    }
+
+    /// Updates an inode whose znode a commit has not found. Fails unless the file has moved, or goes
+    /// on in memory.
+    async fn follow_missing_znode(&self, file: &FileHandle, inode: &Inode) -> Result<()> {
+        // A local rename may have moved the znode, and not yet have updated the inode table.
+        drop(self.renaming.write().await);
+
+        let mut view = self.cache.lock();
+        view.move_late_inodes(&inode.path);
+        let is_same = |now: &Inode| now.is_in_place_of(inode) && now.is_live();
+        if view.inodes().get(file.inode).is_none_or(is_same) {
+            view.record(Outcome::Found(file.inode, None));
+            if !view.inodes().get(file.inode).is_some_and(|now| file.outlives(now)) {
+                return Err(gone(inode));
+            }
+        }
+        Ok(())
     }
 
     /// Ends a failed commit. Its changes stay buffered, or are reported as lost.
@@ -439,13 +453,13 @@ impl Committer {
         &self,
         file: &FileHandle,
         inode: &Inode,
-        asked: Moment,
+        sent_at: Moment,
         content: Content,
         commit: &Commit,
     ) {
         let value =
             Value { data: content.data.clone().unwrap_or_default(), version: content.stat.version };
-        self.cache.lock().record(Outcome::Committed(asked, inode, content.clone()));
+        self.cache.lock().record(Outcome::Committed(sent_at, inode, content.clone()));
         if self.incomplete.lock().is_writer(&inode.path, file.opening) {
             self.incomplete.lock().kept(&inode.path, &inode.znode.stat, content.stat.mzxid);
         }
@@ -485,4 +499,8 @@ impl Committer {
         }
         file.state().end_commit_detached(content);
     }
+}
+
+fn gone(inode: &Inode) -> Failure {
+    Failure::explained(Errno::ESTALE, &inode.path, "the file no longer exists")
 }
