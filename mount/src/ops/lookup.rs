@@ -1,6 +1,7 @@
 //! Names and their attributes: `LOOKUP`, `GETATTR`, `ACCESS` and `READLINK`.
 
 pub(super) mod refresh;
+mod resolve;
 
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -8,18 +9,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileType};
 use znodefs::client::Operations;
-use znodefs::{ErrorCode, SessionId, path};
+use znodefs::{SessionId, path};
 
 use super::access::{Ownership, want};
-use super::lifetimes::{find_lock_placeholder, fits, holds};
+use super::lifetimes::find_lock_placeholder;
 use super::lock_znode::given_back;
 use super::{Filesystem, area};
-use crate::cache::recent::Act;
-use crate::cache::view::absence::Proof;
 use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};
 use crate::caller::Caller;
 use crate::events::announced::Announced;
-use crate::failure::{Result, Unless, require};
+use crate::failure::{Result, require};
 use crate::metadata::{Metadata, natural_time};
 use crate::naming::{self, FileName};
 use crate::tree::outage::Memory;
@@ -37,6 +36,7 @@ pub struct LookupReply {
     pub as_of: Option<Moment>,
 }
 
+/// `LOOKUP`. During an outage, the last known state may answer.
 pub(crate) async fn lookup(
     fs: &Filesystem,
     caller: Caller,
@@ -52,10 +52,11 @@ pub(crate) async fn lookup(
         Some(entry(fs, &mut view, &inode))
     };
 
-    let request = || request_entry(fs, caller, parent, name);
+    let request = || resolve::request_entry(fs, caller, parent, name);
     let began = fs.tree.now();
     let found = fs.tree.or_known(retry_if_renamed(fs, parent, request), known).await;
 
+    // The holder of a lost lock may be looking for it. A placeholder lets its `rmdir` reach the mount.
     given_back::note_lookup(fs, caller, (parent, name)).await;
     area::note_lookup(fs, caller, (parent, name), began, &found).await;
     if found.as_ref().is_err_and(|failure| failure.errno() == Errno::ENOENT)
@@ -150,111 +151,6 @@ fn may_use(fs: &Filesystem, view: &KernelView, memory: Memory, inode: &Inode) ->
 /// watch events, and the mount was connected again before the present outage.
 pub(super) fn has_seen_more(fs: &Filesystem, announced: &Announced, inode: &Inode) -> bool {
     announced.missed_of(&inode.path).is_some_and(|up_to| up_to < fs.tree.service().last_zxid())
-}
-
-async fn request_entry(
-    fs: &Filesystem,
-    caller: Caller,
-    parent: u64,
-    name: &OsStr,
-) -> Result<LookupReply> {
-    let directory = fs.cache.directory(parent)?;
-    fs.access.check_directory(caller, &directory, want::SEARCH).await?;
-    let parsed = naming::parse(name, directory.is_root()).map_err(Errno::from)?;
-    let own_name = &mut String::new();
-    let requested = name.to_string_lossy();
-    let mut dentry = Dentry::new(parent, &requested);
-    let (path, shape, znode) = match parsed {
-        FileName::Znode(znode_name) => {
-            let path = path::join(&directory.path, &znode_name);
-            require(!is_known_absent(fs, caller, parent, &path), Errno::ENOENT)?;
-            let known = settled_znode(fs, dentry).await;
-            require(!fs.prefetcher.is_absent(caller.thread, &path).await, Errno::ENOENT)?;
-            fs.prefetcher.looked_up(caller.thread, &path).map(tokio::spawn);
-            let znode = fs.prefetcher.fetch(&path, known.as_ref()).await;
-            if znode.as_ref().is_err_and(|failure| failure.code() == Some(ErrorCode::NoAuth)) {
-                fs.access.explain_hidden(&path);
-                require(!area::is_taking_lock(fs, caller.thread, parent).await, Errno::ENOENT)?;
-            }
-            let znode = znode?;
-            if known.zip(znode.as_ref()).is_some_and(|(old, new)| old.stat.czxid != new.stat.czxid)
-            {
-                // The path has a new znode. Wait for a local removal of the old one to finish
-                // before its inode is displaced.
-                settled_znode(fs, dentry).await;
-            }
-            (path, None, znode)
-        }
-        FileName::AsDirectory(znode_name) => {
-            let path = path::join(&directory.path, &znode_name);
-            let znode = fs.reads.fetch(&path, settled_znode(fs, dentry).await.as_ref()).await?;
-            (path, Some(Shape::AsDirectory), znode)
-        }
-        FileName::Data => {
-            settled_znode(fs, dentry).await;
-            let znode = fs.reads.fetch(&directory.path, Some(&directory.znode)).await?;
-            let mut znode = znode.ok_or(Errno::ENOENT)?;
-            let exists = fs.reads.has_data(&directory.path, &mut znode).await?;
-            (directory.path.to_string(), Some(Shape::Data), exists.then_some(znode))
-        }
-        FileName::Creation(znode_name, suffix) if !suffix.sequential => {
-            let path = path::join(&directory.path, &znode_name);
-            require(!is_known_absent(fs, caller, parent, &path), Errno::ENOENT)?;
-            *own_name = naming::file_name(&znode_name, directory.is_root()).ok_or(Errno::ENOENT)?;
-            let known = settled_znode(fs, Dentry::new(parent, own_name)).await;
-            // Another host's private lock counts as absent, so that creating it fails with `EEXIST`
-            // and not `EACCES`.
-            let znode = fs.tree.fetch(&path, known.as_ref()).await.unless(ErrorCode::NoAuth)?;
-            let znode = znode.flatten().ok_or(Errno::ENOENT)?;
-            require(fits(fs, suffix, &path, &znode).await?, Errno::ENOENT)?;
-            // Another holder's znode gets an alias inode, through which it cannot be changed.
-            let is_own =
-                !suffix.is_limited() || holds(fs, caller, &path, &znode.stat, suffix).await;
-            dentry.name = if is_own { own_name } else { dentry.name };
-            let is_directory = !is_own && znode.shape(None).is_directory();
-            (path, is_directory.then_some(Shape::AsDirectory), Some(znode))
-        }
-        FileName::Status | FileName::Creation(..) => return Err(Errno::ENOENT.into()),
-    };
-    let znode = znode.filter(|znode| !znode.is_abandoned()).ok_or(Errno::ENOENT)?;
-    add_entry(fs, (&directory, dentry), (&path, shape, znode)).await
-}
-
-/// Records a dentry for a znode, and returns the reply. Without a `Shape`, the file type is derived
-/// from the znode.
-async fn add_entry(
-    fs: &Filesystem,
-    (directory, dentry): (&Inode, Dentry<'_>),
-    (path, shape, znode): (&str, Option<Shape>, Znode),
-) -> Result<LookupReply> {
-    let shape_of = |view: &KernelView| view.inodes().shape_of(dentry.parent, dentry.name, &znode);
-    fs.reader.notice_new_file(path, &znode).await;
-    // Follow a directory with data and no children explicitly: the filtered watch takes it for a
-    // file, and would report only its first child.
-    if znode.stat.data_length > 0
-        && znode.stat.num_children == 0
-        && shape.unwrap_or_else(|| shape_of(&fs.cache.lock())).is_directory()
-        && fs.tree.is_connected()
-    {
-        fs.tree.follow(&[path]).await;
-    }
-    let mut view = fs.cache.lock();
-    require(!view.pending_renames().has_moved_away(directory, dentry, &znode.stat), Errno::ENOENT)?;
-    let shape = shape.unwrap_or_else(|| shape_of(&view));
-    let inode = view.add_lookup(dentry, shape, path, znode);
-    Ok(entry(fs, &mut view, &inode))
-}
-
-/// Returns whether a path is known to be absent without a request. For a thread that creates one
-/// file after another, the lack of a watch event is proof enough.
-fn is_known_absent(fs: &Filesystem, caller: Caller, parent: u64, znode: &str) -> bool {
-    let has = |act| fs.recent.has(caller.thread, act, parent, fs.tree.now());
-    let creates = has(Act::CreatedIn) || has(Act::CreatedDirectory);
-    let mut view = fs.cache.lock();
-    if fs.tree.behavior().fresh && !view.replies().has_all_events() {
-        return false;
-    }
-    view.is_absent(znode, Proof::Reply) || creates && view.is_absent(znode, Proof::Events)
 }
 
 /// Returns the cached state of a name's znode, after waiting for commits of closed files.
