@@ -34,53 +34,68 @@ pub(crate) async fn lock(
     locked
 }
 
+/// Takes a lock, or converts the one that its owner has.
 async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
     let Waiter { caller, request, .. } = waiter;
     let LockRequest { key, process, .. } = request;
     let path = fs.cache.inode(key.inode)?.path;
     let file = fs.files.get(request.handle).ok_or(Errno::EBADF)?;
-    let earlier = fence_of(fs, key);
-    if let Some(fence) = &earlier {
-        require(!fence.is_raised(fs.tree.live_session()), Errno::ESTALE)?;
+    let is_lost = |fence: &Fence| fence.is_raised(fs.tree.live_session());
+
+    let converted = fence_of(fs, key);
+    let is_new = converted.is_none();
+    if let Some(fence) = &converted {
+        require(!is_lost(fence), Errno::ESTALE)?;
         if request.mode == LockMode::Shared {
             // A downgrade to a shared lock lets readers in, so commit first.
             commit(fs, Trigger::Unlock, caller.thread, key.inode, Some(&file)).await?;
             fs.committer.commit_under(fence).await?;
         }
     }
-    let owner = async { if earlier.is_none() { owning_process(fs, caller).await } else { None } };
-    let (locked, owner) = tokio::join!(biased; fs.locks.queues.lock(&path, waiter), owner);
-    if locked.is_err() && !fs.locks.queues.table().holds(key) {
+
+    // Read `/proc` while the contender waits in the queue at the servers.
+    let owner = async { if is_new { owning_process(fs, caller).await } else { None } };
+    let (granted, owner) = tokio::join!(biased; fs.locks.queues.lock(&path, waiter), owner);
+    if granted.is_err() && !fs.locks.queues.table().holds(key) {
         // A failed upgrade to an exclusive lock has already released the shared lock.
-        if earlier.as_ref().is_some_and(|it| !it.is_raised(fs.tree.live_session())) {
+        if converted.as_ref().is_some_and(|fence| !is_lost(fence)) {
             fs.committer.end_file_lock(key).await;
         }
     }
-    locked?;
+    granted?;
+
     let fence = register(fs, &path, request, &file, owner);
     *file.lock_mark() = Some(LockMark { fence: fence.clone(), process });
     if owner.is_some() && !file.state().mode().write {
         release_after_close(fs, key, process);
     }
-    // The value read at open may be older than the last holder's changes.
+
+    outdate_read_values(fs, request, &file);
+    if file.state().has_data() {
+        fs.committer.set_timer();
+    }
+    if is_new {
+        fs.committer.fence_truncations(caller.thread, &fence).await;
+        super::area::note_locked(fs, caller.thread, key.inode).await;
+    }
+
+    // The lock, or the one that was converted, may have been lost during the call.
+    require(!is_lost(&fence), Errno::ESTALE)
+}
+
+/// Makes a new holder read the file again: the value that it has read at the open may be older than
+/// the last holder's changes.
+fn outdate_read_values(fs: &Filesystem, request: LockRequest, locked: &Arc<FileHandle>) {
+    let LockRequest { key, process, .. } = request;
     let is_live = fs.cache.live_inode(key.inode).is_ok();
-    for other in fs.files.of(key.inode).into_iter().filter(|_| is_live) {
-        let mut state = other.state();
-        if Arc::ptr_eq(&file, &other) || process != 0 && state.opener() == process {
+    for file in fs.files.of(key.inode).into_iter().filter(|_| is_live) {
+        let mut state = file.state();
+        if Arc::ptr_eq(locked, &file) || process != 0 && state.opener() == process {
             state.forget_value()
         } else {
             state.synced()
         }
     }
-    if file.state().has_data() {
-        fs.committer.set_timer();
-    }
-    if earlier.is_none() {
-        fs.committer.fence_truncations(caller.thread, &fence).await;
-        super::area::note_locked(fs, caller.thread, key.inode).await;
-    }
-    // The lock, or the one that was converted, may have been lost during the call.
-    require(!fence.is_raised(fs.tree.live_session()), Errno::ESTALE)
 }
 
 /// Returns the caller's process if that will own the lock, as opposed to the open file.
@@ -116,6 +131,7 @@ fn register(
         }
         return lock.fence.clone();
     }
+
     let file = fs.locks.locked_file(file.opening, process);
     let holder = owner.map_or(Holder::File(file), |owner| Holder::Owner(file, owner));
     let kind = LockKind::File(key, range);
@@ -124,6 +140,7 @@ fn register(
     let handles = vec![handle];
     let lock = Lock { path: path.into(), holder, since, handles, kind, fence, is_leaving: false };
     let fence = registry.begin(lock, true);
+
     // The contender was deleted right after the grant.
     if !table.holds(key) {
         registry.lose(fence.id);
@@ -165,14 +182,17 @@ pub(crate) async fn unlock(
     let Some(fence) = fence_of(fs, key) else { return Ok(()) };
     let path = fs.cache.inode(key.inode)?.path;
     let file = fs.files.get(handle);
+
     hard::commit_before_unlock(fs, key).await?;
     let has_data = file.as_ref().is_some_and(|file| file.state().has_data());
     let committed = commit(fs, Trigger::Unlock, caller.thread, key.inode, file.as_deref()).await;
     if fs.committer.commit_under(&fence).await.is_err() {
         fs.locks.registry().lose(fence.id);
     }
+
     let is_lost = fence.is_raised(fs.tree.live_session());
     fs.locks.queues.unlock(&path, key, range).await;
+
     let covers = |lock: &Lock| matches!(lock.kind, LockKind::File(_, all) if range.0 <= all.0 && all.1 <= range.1);
     let is_over = match is_lost {
         true => fs.locks.registry().get(fence.id).is_some_and(covers),
@@ -181,6 +201,7 @@ pub(crate) async fn unlock(
     if is_over {
         fs.committer.end_file_lock(key).await;
     }
+
     // If a lost lock drops only the truncation of `exec 9> lock`, the unlock still succeeds.
     if is_lost && !has_data { Ok(()) } else { committed }
 }
