@@ -3,11 +3,11 @@
 
 mod prune_unlinked;
 mod renames;
+mod steps;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedRwLockWriteGuard, OwnedSemaphorePermit, RwLock, Semaphore};
 use znodefs::client::Operations;
@@ -15,16 +15,15 @@ use znodefs::{ErrorCode, Zxid, path};
 
 use super::WORKERS;
 use super::case::Case;
-use super::intents::{Intent, Intents, OUTSIDE, ReplayStep};
+use super::intents::Intents;
 use super::plan;
 use crate::cache::reader::Reader;
 use crate::cache::view::tasks::{Task, TaskCapacity};
-use crate::cache::{Cache, KernelView, ReplayProgress};
-use crate::events::announcer::Replayed;
+use crate::cache::{Cache, ReplayProgress};
 use crate::events::echo::ZnodeChangeKind;
 use crate::events::remote_changes::{PendingChange, Replay, ReplayBatch};
-use crate::failure::{Result, Unless};
-use crate::kernel::{Kernel, ReplayAction, ReplayCommand, ReplayError};
+use crate::failure::{Attempt, Result, Unless};
+use crate::kernel::{Kernel, ReplayAction, ReplayCommand};
 use crate::naming;
 use crate::options::limit::Limit;
 use crate::tree::barriers::{Barrier, Barriers};
@@ -230,8 +229,8 @@ impl Replayer {
 
             let role = self.cache.lock().changes().role(*number);
             let mut case = self.case(znode, *number, *remote, &reading);
-            let is_done = match role {
-                Replay::PartOfRename => true,
+            let attempt = match role {
+                Replay::PartOfRename => Attempt::Done(()),
                 Replay::Rename(rename) => self.replay_rename(kernel, &rename, *number, case).await,
                 Replay::Alone if self.would_go_unwatched(&case) => return false,
                 Replay::Alone => {
@@ -239,7 +238,7 @@ impl Replayer {
                     self.replay_one(kernel, &case).await
                 }
             };
-            if !is_done {
+            if attempt == Attempt::Retry {
                 self.cache.lock().advance(ReplayProgress::ChangeFailed(*number));
                 return false;
             }
@@ -318,193 +317,4 @@ impl Replayer {
         }
         Ok(Some(state))
     }
-
-    async fn execute(&self, kernel: &dyn Kernel, step: &ReplayStep) -> Result<(), ReplayError> {
-        let _turn = self.take_turn(step.parent, DentryUse::Replay).await;
-        self.intents().begin(step);
-        let result = kernel.replay(step.command.clone()).await;
-        self.intents().end(step);
-        // Evict the file's extra dentry in `@replay`, or the kernel would withhold
-        // `IN_DELETE_SELF`.
-        if let (OUTSIDE, Intent::Inode(number), None)
-        | (OUTSIDE, _, Some((OUTSIDE, Intent::Inode(number)))) =
-            (step.parent, &step.intent, &step.source)
-        {
-            kernel.prune(vec![*number]).await;
-        }
-        result
-    }
-
-    /// Replays a change. Returns false if it must be retried.
-    async fn replay_one(&self, kernel: &dyn Kernel, case: &Case<'_>) -> bool {
-        let Case { znode, remote, .. } = case;
-        let steps = plan::change(&self.cache.lock(), case);
-        let mut lacks_removal = remote.was_there;
-        for step in &steps {
-            let is_placeholder = matches!(step.intent, Intent::Placeholder { .. });
-            let creates = matches!(
-                step.command.action,
-                ReplayAction::BeginFile
-                    | ReplayAction::CreateFile { .. }
-                    | ReplayAction::CreateDirectory
-            );
-            // With a stale dentry, the kernel sends no `LOOKUP` for the helper.
-            let may_have_old_name = self.cache.lock().is_expiring(step.parent);
-            // The kernel may have cached the dentry of a later znode at the same path.
-            if is_placeholder && !case.is_past() {
-                kernel.expire_names(step.parent, vec![step.command.name.clone()]).await;
-            }
-            let mut result = self.execute(kernel, step).await;
-            if may_have_old_name && matches!(result, Err(ReplayError::Refused(_))) {
-                kernel.expire_names(step.parent, vec![step.command.name.clone()]).await;
-                result = self.execute(kernel, step).await;
-            }
-            match result {
-                Ok(()) => lacks_removal &= !step.removes_name(),
-                Err(ReplayError::Stopped) => return true,
-                Err(ReplayError::Lost) => return false,
-                Err(_) if self.cache.lock().changes().is_overtaken(znode) => {}
-                // The kernel already has a newer state, or nothing to remove.
-                Err(ReplayError::Refused(_)) if is_placeholder => {}
-                // Since the plan was made, a program has looked up the new znode at this path. Plan
-                // again.
-                Err(ReplayError::Refused(Errno::EBUSY))
-                    if !creates && remote.compared.is_some() && remote.attempts == 0 =>
-                {
-                    return false;
-                }
-                Err(ReplayError::Refused(Errno::EBUSY | Errno::ENOENT)) if !creates => {}
-                Err(ReplayError::Refused(error)) => {
-                    tracing::debug!(%znode, command = ?step.command, %error, "cannot replay a change");
-                    kernel.drop_name(step.parent, &step.command.name).await;
-                    // ESTALE: a local change of the file is pending, and may still fail.
-                    if (creates || error == Errno::ESTALE)
-                        && (remote.attempts as usize + 1) < ATTEMPTS_MAX.get()
-                    {
-                        return false;
-                    }
-                }
-            }
-        }
-        record_replay(&mut self.cache.lock(), case, &steps);
-        if lacks_removal {
-            self.remove_late(kernel, case).await;
-        }
-        self.replay_unnamed(kernel, case).await;
-        true
-    }
-
-    /// Replays a remote removal if a local program has recreated the name before the replay.
-    async fn remove_late(&self, kernel: &dyn Kernel, case: &Case<'_>) {
-        let plan = |appears| plan::late_step(&self.cache.lock(), case, appears);
-        let [removal, creation] = [false, true].map(plan);
-        if self.execute_late(kernel, removal).await && !self.execute_late(kernel, creation).await {
-            // A program has replaced the file since the steps were planned, so plan again.
-            self.execute_late(kernel, plan(true)).await;
-        }
-    }
-
-    async fn execute_late(&self, kernel: &dyn Kernel, steps: Vec<ReplayStep>) -> bool {
-        for step in &steps {
-            kernel.expire_names(step.parent, vec![step.command.name.clone()]).await;
-            if self.execute(kernel, step).await.is_err() {
-                return false;
-            }
-        }
-        true
-    }
-
-    /// Replays a change for a znode's aliases, and for deleted inodes that have lost their dentry.
-    async fn replay_unnamed(&self, kernel: &dyn Kernel, case: &Case<'_>) {
-        let Case { znode, remote, .. } = case;
-        let were_events_lost = self.cache.lock().announced().missed_of(znode).is_some();
-        let steps = plan::modify_aliases(&self.cache.lock(), case);
-        for step in &steps {
-            // Failures are normal: the kernel evicts most aliases before the helper reaches them.
-            let _ = self.execute(kernel, step).await;
-        }
-
-        // The replay so far has missed inodes without a dentry, and those below a directory that
-        // was deleted in an outage.
-        let deleted = remote.zxid.filter(|_| remote.last == Some(ZnodeChangeKind::Deleted));
-        if remote.was_there || were_events_lost {
-            let before = deleted.filter(|_| !were_events_lost).unwrap_or(case.gone_before());
-            self.cache.lock().advance(ReplayProgress::Gone(znode, before));
-            self.remove_displaced_within(kernel, znode).await;
-        } else {
-            self.remove_displaced(kernel, znode).await;
-        }
-    }
-
-    /// Raises `IN_ATTRIB` if another client has changed the ACL of a znode that still exists.
-    async fn replay_attributes(&self, kernel: &dyn Kernel, znode: &str, now: Option<&Znode>) {
-        let is_due = self.cache.lock().take_unannounced(znode);
-        let Some(now) = now.filter(|_| is_due) else { return };
-        let steps = plan::attributes(&self.cache.lock(), znode, now);
-        for step in &steps {
-            self.execute_with_retries(kernel, step).await;
-        }
-    }
-
-    /// Like [`Replayer::remove_displaced`] at and below a path, from the bottom.
-    async fn remove_displaced_within(&self, kernel: &dyn Kernel, znode: &str) {
-        let paths: Vec<_> = self.cache.inodes().paths_within(znode).cloned().collect();
-        for path in paths.iter().rev() {
-            self.remove_displaced(kernel, path).await;
-        }
-    }
-
-    /// Sends `IN_DELETE_SELF` for the deleted inodes at a path that lost their dentry before the
-    /// replay, for example to a new file.
-    async fn remove_displaced(&self, kernel: &dyn Kernel, znode: &str) {
-        let displaced = self.cache.lock().take_displaced(znode);
-        for (number, shape) in displaced {
-            self.execute_with_retries(kernel, &plan::remove_displaced(number, shape)).await;
-        }
-    }
-
-    /// Executes a step. Retries if the helper has died, or on `ESTALE`, which means that a local
-    /// change of the file or directory is pending.
-    async fn execute_with_retries(&self, kernel: &dyn Kernel, step: &ReplayStep) {
-        for _ in 0..ATTEMPTS_MAX.get() {
-            match self.execute(kernel, step).await {
-                Err(ReplayError::Lost | ReplayError::Refused(Errno::ESTALE)) => {
-                    self.tree.sleep(RETRY_PAUSE).await;
-                }
-                _ => break,
-            }
-        }
-    }
-}
-
-/// Records what programs know after the steps of a change.
-fn record_replay(view: &mut KernelView, case: &Case<'_>, steps: &[ReplayStep]) {
-    let appeared = steps.iter().find_map(|step| match step.intent {
-        Intent::Appear { shape, .. } | Intent::Placeholder { shape, appears: true, .. } => {
-            Some(shape).filter(Shape::is_name)
-        }
-        _ => None,
-    });
-    if case.is_past() {
-        return view.advance(ReplayProgress::ReplayedPast(case.znode, &case.remote, appeared));
-    }
-    // Without an inode, an unreadable znode has no state, like a deleted one.
-    if case.now.is_none() && steps.is_empty() && view.has_become_unreadable(case.znode) {
-        return;
-    }
-
-    // The creation of a directory does not report its data.
-    let has_value = steps.iter().any(|step| match step.intent {
-        Intent::Appear { shape, .. } | Intent::Modify { shape, .. } => !shape.is_directory(),
-        _ => false,
-    });
-    // The value may be that of a later change, whose close is still to be reported.
-    let has_value = has_value && !case.remote.omits_close;
-    let replayed = Replayed {
-        appeared,
-        has_value,
-        held: view.inodes().shown_shape(case.znode),
-        as_of: case.as_of,
-    };
-    view.advance(ReplayProgress::Replayed(case.znode, &case.remote, case.now, replayed));
 }

@@ -10,7 +10,7 @@ use crate::cache::{Inode, Outcome, ReplayProgress};
 use crate::events::echo::ZnodeChangeKind;
 use crate::events::remote_changes::PendingChange;
 use crate::events::rename_detector::Rename;
-use crate::failure::{Result, Unless};
+use crate::failure::{Attempt, Result, Unless};
 use crate::inotify::case::Case;
 use crate::inotify::intents::OUTSIDE;
 use crate::inotify::plan::{self, RenamePlan};
@@ -51,20 +51,22 @@ impl Drop for Pins<'_> {
 }
 
 impl Replayer {
-    /// Replays a rename, whose last change is `source`. Returns false if it must be retried.
+    /// Replays a rename, whose last change is `source`.
     pub(super) async fn replay_rename(
         &self,
         kernel: &dyn Kernel,
         rename: &Rename,
         number: u64,
         source: Case<'_>,
-    ) -> bool {
+    ) -> Attempt {
         self.cache.lock().move_inodes(rename);
         let is_held = self.cache.lock().pending_renames().source_of(rename).is_some();
         let directory = path::parent(&rename.to).filter(|_| is_held).unwrap_or("/");
-        let Ok(_pins) = self.reveal(kernel, directory).await else { return false };
+        let Ok(_pins) = self.reveal(kernel, directory).await else { return Attempt::Retry };
 
-        let Ok(reading) = self.read(&rename.to, !rename.keeps_target).await else { return false };
+        let Ok(reading) = self.read(&rename.to, !rename.keeps_target).await else {
+            return Attempt::Retry;
+        };
         let PendingChange { zxid, after, attempts, .. } = source.remote;
         let set = PendingChange { is_changed: true, zxid, after, attempts, ..Default::default() };
         let mut target = self.case(&rename.to, number, set, &reading);
@@ -90,8 +92,9 @@ impl Replayer {
             }
         };
 
-        if steps.contains(&Step::Remove) && !self.replay_one(kernel, &source).await {
-            return false;
+        if steps.contains(&Step::Remove) && self.replay_one(kernel, &source).await == Attempt::Retry
+        {
+            return Attempt::Retry;
         }
         self.cache.lock().finish_rename(rename);
         self.remove_displaced_within(kernel, &rename.from).await;
@@ -99,8 +102,9 @@ impl Replayer {
         target.remote.last = steps.contains(&Step::Create).then_some(ZnodeChangeKind::Created);
         if steps.contains(&Step::Refresh) {
             self.refresh(kernel, rename, moved, &target).await;
-        } else if steps != [Step::Move] && !self.replay_one(kernel, &target).await {
-            return false;
+        } else if steps != [Step::Move] && self.replay_one(kernel, &target).await == Attempt::Retry
+        {
+            return Attempt::Retry;
         }
 
         let nameless = self.cache.lock().pending_renames().nameless_directories(&rename.to);
@@ -108,7 +112,7 @@ impl Replayer {
             // If an outage makes this fail, a program's next lookup gives the directory its dentry.
             let _ = self.reveal(kernel, &directory).await;
         }
-        true
+        Attempt::Done(())
     }
 
     /// Executes [`Step::Refresh`]. `moved` is the inode of the rename's source.
