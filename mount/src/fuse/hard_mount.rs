@@ -148,6 +148,13 @@ pub(super) struct PendingCall<'a> {
     pub close: Option<QueuedClose<'a>>,
 }
 
+/// The result of running a call once.
+pub(super) struct CallOutcome {
+    pub answer: Result<Answer>,
+    /// Whether the answer is a timeout, and the call can run again when a server is back.
+    pub may_retry: bool,
+}
+
 impl<'a> PendingCall<'a> {
     pub(super) fn new(
         router: &'a Router,
@@ -331,16 +338,16 @@ impl<'a> PendingCall<'a> {
         hard::commit_before_release(self.fs, *handle).await
     }
 
-    /// Runs the call once. Returns its result, and whether to discard that result and retry when a
-    /// server is back.
-    pub(super) async fn attempt(&self) -> (Result<Answer>, bool) {
+    /// Runs the call once.
+    pub(super) async fn attempt(&self) -> CallOutcome {
         let PendingCall { router, fs, caller, inode, call, wait, is_early, .. } = *self;
         let buffered = || match call {
             Call::Write { handle, .. } => fs.files.get(*handle).map(|file| file.last_change()),
             _ => None,
         };
         let before = buffered();
-        let attempt = Arc::new(CallProgress::default());
+
+        let progress = Arc::new(CallProgress::default());
         let work = pin!(async {
             if is_early && matches!(call, Call::ReadDirectory { .. }) {
                 // With `-o early`, OPENDIR of the root succeeded before its mode was known, so the
@@ -352,8 +359,9 @@ impl<'a> PendingCall<'a> {
             }
             router.answer(fs, caller, inode, call).await
         });
-        let answer = attempt.run(work).await;
-        let has_changed = attempt.may_have_changed();
+        let answer = progress.run(work).await;
+
+        let has_changed = progress.may_have_changed();
         let may_retry = answer.as_ref().is_err_and(|it| it.errno() == Errno::ETIMEDOUT)
             && (fs.committer.is_hard() || self.close.is_some())
             && match wait {
@@ -361,7 +369,7 @@ impl<'a> PendingCall<'a> {
                 Wait::UntilCommitted => true,
                 _ => caller.thread != INVISIBLE && !has_changed && buffered() == before,
             };
-        (answer, may_retry)
+        CallOutcome { answer, may_retry }
     }
 
     /// Resolves to an errno when the caller must get its reply although the attempt is still

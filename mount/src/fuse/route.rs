@@ -9,7 +9,7 @@ use znodefs::client::Operations;
 
 use super::call::{Answer, Call, Space};
 use super::gate::Gate;
-use super::hard_mount::{PendingCall, Waiters};
+use super::hard_mount::{CallOutcome, PendingCall, Waiters};
 use super::interruption::{ProcSignals, Signals};
 use super::reply::Reply;
 use super::status::{self, Status};
@@ -36,6 +36,12 @@ pub(crate) struct Router {
     pub waiters: Waiters,
     pub signals: Arc<dyn Signals>,
     helper: Option<Arc<ReplayHelper>>,
+}
+
+enum CallEnd {
+    Answered(Result<Answer>),
+    /// A take-over gives the call back to the kernel.
+    Recalled,
 }
 
 impl Router {
@@ -88,7 +94,7 @@ impl Router {
         let mut reply = Some(reply).filter(|_| !is_answered);
 
         let mut is_retry = false;
-        let answer = loop {
+        let end = loop {
             let has_reply = reply.is_some();
             let mut interrupt = |errno| {
                 request.close.iter().for_each(QueuedClose::detach);
@@ -97,7 +103,7 @@ impl Router {
             if must_wait {
                 let waited = tokio::select! {
                     biased;
-                    () = &mut recalled, if has_reply => break None,
+                    () = &mut recalled, if has_reply => break CallEnd::Recalled,
                     waited = Box::pin(request.wait(is_retry)) => waited,
                 };
                 match waited.map_err(&mut interrupt) {
@@ -109,9 +115,9 @@ impl Router {
             }
 
             let mut attempt = pin!(request.attempt());
-            let (answer, may_retry) = tokio::select! {
+            let CallOutcome { answer, may_retry } = tokio::select! {
                 biased;
-                () = &mut recalled, if has_reply => break None,
+                () = &mut recalled, if has_reply => break CallEnd::Recalled,
                 outcome = &mut attempt => outcome,
                 errno = request.attempt_interrupted(), if has_reply => {
                     interrupt(errno);
@@ -119,12 +125,12 @@ impl Router {
                 }
             };
             if !may_retry || reply.is_none() && request.close.is_none() {
-                break Some(answer);
+                break CallEnd::Answered(answer);
             }
             (must_wait, is_retry) = (true, true);
         };
 
-        let Some(answer) = answer else {
+        let CallEnd::Answered(answer) = end else {
             request.close.into_iter().for_each(QueuedClose::suspend);
             // The kernel will resend this request. Dropping the reply would make `fuser` send EIO.
             return std::mem::forget(reply);
