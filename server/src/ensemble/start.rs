@@ -129,12 +129,12 @@ pub fn recover(
     // The log after the snapshot may end with uncommitted transactions, so Zab delivers it once a
     // leader has decided.
     let hash_seed = environment.random_number()?;
-    let (delivered, mut tree) = restore_tree(&storage, hash_seed)?;
+    let (restored, mut tree) = restore_tree(&storage, hash_seed)?;
     // Reads without a quorum and the list of revoked keys need the tree before an election.
     let needs_tree = config.read_only_mode || config.authentication.has_roles();
-    let (delivered, tree_is_consistent) = match needs_tree {
-        true if !incomplete => apply_committed(&storage, delivered, &mut tree)?,
-        _ => (delivered, false),
+    let TreePosition { delivered, is_consistent: tree_is_consistent } = match needs_tree {
+        true if !incomplete => apply_committed(&storage, restored, &mut tree)?,
+        _ => TreePosition { delivered: restored, is_consistent: false },
     };
 
     // Use the tree: transactions just applied may have changed the members and are not delivered
@@ -172,24 +172,30 @@ pub fn recover(
     Ok(RecoveredMember { database, storage, key, zab, membership, disks, tree_is_consistent })
 }
 
-/// Applies the transactions known to be committed. Returns the last one, and whether the tree is
-/// consistent, which requires all transactions that the fuzzy snapshot may contain.
+/// How far a recovered tree has come.
+struct TreePosition {
+    delivered: Zxid,
+    /// A fuzzy snapshot is consistent only after all transactions that it may contain.
+    is_consistent: bool,
+}
+
+/// Applies the transactions known to be committed.
 fn apply_committed(
     storage: &Storage,
     restored: Zxid,
     tree: &mut DataTree,
-) -> Result<(Zxid, bool), StartError> {
+) -> Result<TreePosition, StartError> {
     let committed = storage.committed().zxid;
     if storage.last_zxid() == Zxid::ZERO && restored == Zxid::ZERO {
         // The tree of a new replica is empty.
-        return Ok((restored, true));
+        return Ok(TreePosition { delivered: restored, is_consistent: true });
     }
     let delivered = storage.replay_between(restored, committed, |_, payload| {
         tree.apply(&codec::decode::<Txn>(payload)?, &mut |_| {});
         Ok(())
     })?;
     let shown = storage.newest_contained(restored)?;
-    Ok((delivered, committed > Zxid::ZERO && committed >= shown))
+    Ok(TreePosition { delivered, is_consistent: committed > Zxid::ZERO && committed >= shown })
 }
 
 /// Sets `/zookeeper/config` in a new tree from the server lines, as every member does.

@@ -68,6 +68,7 @@ impl Replica {
         self.delivered = delivered;
     }
 
+    /// Applies one transaction, notifies its watchers, and answers its client.
     fn apply(
         &mut self,
         tree: &mut DataTree,
@@ -94,35 +95,59 @@ impl Replica {
         }
         self.audit(txn, &applied);
 
-        let view = &mut LockedDatabase { tree, watches };
+        if let Some(waiting) = waiting {
+            self.answer_waiting(
+                &mut LockedDatabase { tree, watches },
+                waiting,
+                txn,
+                &applied,
+                effects,
+            );
+        }
+        self.apply_to_sessions(txn, effects);
+
+        // Requests without a transaction, such as a `sync`, may have waited for this one.
+        if txn.origin.server == self.config.server_id.byte() {
+            let connection = ConnectionId(txn.origin.connection);
+            while let Some(turn) = self.take_turn(connection) {
+                self.answer_turn(&mut LockedDatabase { tree, watches }, turn, effects);
+            }
+        }
+    }
+
+    /// Answers the client of this replica whose request has caused a transaction.
+    fn answer_waiting(
+        &mut self,
+        view: &mut LockedDatabase<'_>,
+        waiting: WaitingClient,
+        txn: &Txn,
+        applied: &Applied,
+        effects: &mut Effects,
+    ) {
         match waiting {
             // ZOOKEEPER-710
-            Some(WaitingClient::ForTxn(origin))
-                if applied == Applied::Error(ErrorCode::SessionMoved) =>
+            WaitingClient::ForTxn(origin)
+                if *applied == Applied::Error(ErrorCode::SessionMoved) =>
             {
                 self.close_moved(&origin);
             }
-            Some(WaitingClient::ForTxn(origin)) => {
-                self.answer(view, &origin, txn.zxid, effects, |out| put_reply(txn, &applied, out));
+            WaitingClient::ForTxn(origin) => {
+                self.answer(view, &origin, txn.zxid, effects, |out| put_reply(txn, applied, out));
             }
-            Some(WaitingClient::ForMove(moved)) => self.answer_move(tree, txn, moved, effects),
-            Some(WaitingClient::ForSession(NewClient {
-                connection,
-                timeout_ms,
-                read_only,
-                ..
-            })) => {
+            WaitingClient::ForMove(moved) => self.answer_move(view.tree, txn, moved, effects),
+            WaitingClient::ForSession(NewClient { connection, timeout_ms, read_only, .. }) => {
                 connection.last_heard.set(self.now.monotonic_ms);
                 self.track_session(txn.session_id, timeout_ms, &connection);
                 self.establish(&connection, txn.session_id, timeout_ms, read_only, effects);
             }
-            Some(WaitingClient::Upgrade(connection)) => {
+            WaitingClient::Upgrade(connection) => {
                 let timeout_ms = connection.outbox().timeout_ms;
                 self.track_session(txn.session_id, timeout_ms, &connection);
             }
-            None => {}
         }
+    }
 
+    fn apply_to_sessions(&mut self, txn: &Txn, effects: &mut Effects) {
         match &txn.body {
             TxnBody::CreateSession { timeout_ms } => {
                 self.local.remove(txn.session_id);
@@ -133,14 +158,6 @@ impl Replica {
             }
             TxnBody::CloseSession { .. } => self.session_closed(txn.session_id, effects),
             _ => {}
-        }
-
-        // Requests without a transaction, such as a `sync`, may have waited for this one.
-        if txn.origin.server == self.config.server_id.byte() {
-            let connection = ConnectionId(txn.origin.connection);
-            while let Some(turn) = self.take_turn(connection) {
-                self.answer_turn(&mut LockedDatabase { tree, watches }, turn, effects);
-            }
         }
     }
 

@@ -2,6 +2,7 @@
 //! queued into one write, one `fdatasync` (group commit) and one event. Treats transactions as
 //! bytes.
 
+use std::ops::ControlFlow;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -300,7 +301,7 @@ impl LogWorker {
     pub fn run_queued(&mut self) -> bool {
         let mut commands = mem::take(&mut *self.queue.commands.lock());
         match self.process(&mut commands) {
-            Ok(ended) => !ended,
+            Ok(flow) => flow.is_continue(),
             Err(error) => {
                 self.fail(error);
                 false
@@ -333,20 +334,20 @@ impl LogWorker {
             }
             mem::swap(&mut *queued, &mut commands);
             drop(queued);
-            if self.process(&mut commands)? {
+            if self.process(&mut commands)?.is_break() {
                 return Ok(());
             }
         }
     }
 
-    /// Processes requests; returns `true` after a shutdown.
-    fn process(&mut self, commands: &mut Vec<LogCommand>) -> Result<bool, LogThreadError> {
+    /// Processes requests, up to a shutdown.
+    fn process(
+        &mut self,
+        commands: &mut Vec<LogCommand>,
+    ) -> Result<ControlFlow<()>, LogThreadError> {
         for command in commands.drain(..) {
             match command {
-                LogCommand::Append(batch) => {
-                    self.append(batch)?;
-                    continue;
-                }
+                LogCommand::Append(batch) => self.append(batch)?,
                 LogCommand::Barrier(work) => {
                     self.flush()?;
                     // After a full disk, the transactions before the barrier are missing.
@@ -381,14 +382,14 @@ impl LogWorker {
                 }
                 LogCommand::Shutdown => {
                     self.flush()?;
-                    return Ok(true);
+                    return Ok(ControlFlow::Break(()));
                 }
             }
         }
 
         // The group commit: one sync for all appends above.
         self.flush()?;
-        Ok(false)
+        Ok(ControlFlow::Continue(()))
     }
 
     fn run_barrier(&mut self, work: BarrierWork) -> Result<(), LogThreadError> {
