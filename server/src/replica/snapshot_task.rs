@@ -11,6 +11,7 @@ use znodefs_core::tree::SnapshotCursor;
 
 use crate::base::clock::Clock;
 use crate::config::ServerConfig;
+use crate::persistence::disk::UNKNOWN_SPACE;
 use crate::persistence::history::{self, Retention};
 use crate::persistence::{
     Disk, LogReader, SnapshotError, SnapshotFiles, SnapshotWriter, is_purge_urgent, purge,
@@ -108,9 +109,20 @@ impl SnapshotTask {
             }
             Ok(SnapshotStep::Aborted) => self.result = None,
             Ok(SnapshotStep::Failed(reason)) => self.result = Some(Err(reason.into())),
-            Err(error) => self.result = Some(Err(error.to_string())),
+            Err(error) => {
+                if self.shows_full_disk(&error) {
+                    purge_and_trim(&self.shared, &self.snapshots, &self.log, true);
+                }
+                self.result = Some(Err(error.to_string()));
+            }
         }
         false
+    }
+
+    /// With a `dataLogDir`, only a failed snapshot shows that a dataDir of unknown size is full.
+    fn shows_full_disk(&self, error: &SnapshotError) -> bool {
+        matches!(error, SnapshotError::Disk(error) if error.is_full())
+            && self.snapshots.disk().free_space().is_ok_and(|free| free == UNKNOWN_SPACE)
     }
 
     fn try_step(&mut self) -> Result<SnapshotStep, SnapshotError> {
@@ -169,11 +181,15 @@ impl Drop for SnapshotTask {
 /// Removes old snapshots and the log files that only they need. Logs errors, since the next call
 /// retries.
 pub(crate) fn purge_old(shared: &SharedState, snapshots: &SnapshotFiles, log: &LogReader) {
+    let is_full = shared.status.borrow().disk_full;
+    purge_and_trim(shared, snapshots, log, is_full);
+}
+
+fn purge_and_trim(shared: &SharedState, snapshots: &SnapshotFiles, log: &LogReader, is_full: bool) {
     let Some(policy) = shared.config.purge else { return };
     if let Err(error) = purge(snapshots, log, policy.snapshots_kept) {
         warn!(%error, "cannot remove old snapshots and logs");
     }
-    let is_full = shared.status.borrow().disk_full;
     trim_history(&shared.config, snapshots.disk(), &**log.disk(), &*shared.clock, is_full);
 }
 

@@ -283,6 +283,35 @@ fn a_disk_that_reports_no_size_keeps_the_history_and_its_authors() {
 }
 
 #[test]
+fn a_disk_for_snapshots_that_hides_its_size_gives_up_the_history_when_it_is_full() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let directory = Directory::new();
+    let source =
+        "int fstatvfs(int file, struct statvfs *it) { *it = (struct statvfs){0}; return 0; }";
+    let compile = format!("echo '{source}' | cc -shared -include sys/statvfs.h -xc - -o hide.so");
+    Shell::new(&directory).sh(&compile).ok();
+
+    let settings = format!("{MANY_SNAPSHOTS}dataLogDir={}\n", directory.display());
+    let mut ensemble = Ensemble::configure(1, 0, &settings);
+    let preload = format!("LD_PRELOAD={}/hide.so", directory.display());
+    ensemble.set_program("env".into(), vec![preload, text(&binary("znoded")).into()]);
+    let _disk = SmallDisk::mount(&ensemble.data_directory(1), 4);
+    ensemble.start_member(1);
+    ensemble.wait_until_serving(1);
+
+    let mut client = WireClient::connect(&ensemble.address(1));
+    client.create("/t", None);
+    client.create("/large", Some(&[1; 400_000]));
+    wait_until("a snapshot succeeds after one has failed", SOON, || {
+        (0..20).for_each(|_| client.set("/t", None));
+        let log = ensemble.log_text(1);
+        log.split_once("No space left").is_some_and(|(_, later)| later.contains("wrote snapshot"))
+    });
+}
+
+#[test]
 fn the_history_leaves_inodes_to_the_replica() {
     if !Feature::Tmpfs.is_available() {
         return;

@@ -147,7 +147,7 @@ pub(crate) fn create_data_dir(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Syncs a directory and those above it on its file system, since all may just have been created.
-/// Skips those that this user may not read, and so has not created.
+/// Skips those that this user may not read, which it cannot sync.
 pub(crate) fn sync_with_ancestors(directory: &Path) -> io::Result<()> {
     let device = fs::metadata(directory)?.dev();
     let is_on_device = |path: &&Path| fs::metadata(path).is_ok_and(|it| it.dev() == device);
