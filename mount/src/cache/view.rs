@@ -162,6 +162,8 @@ impl KernelView {
         &self.announcer.changes
     }
 
+    /// Takes what the session delivers. A watch event invalidates the caches at once, and is queued
+    /// once it is known to be remote. The replayer then gets it from [`KernelView::next_task`].
     pub(crate) fn step(&mut self, event: ViewInput<'_>) {
         let mut decided = Vec::new();
         match event {
@@ -183,7 +185,7 @@ impl KernelView {
                 let change =
                     ZnodeChange { path: event.path.clone(), kind, zxid: event.zxid, after };
 
-                self.end_transaction(change.zxid);
+                self.finish_rename_unless_in(change.zxid);
                 self.event_arrived(&change);
                 self.invalidate(&change);
                 // The kernel already knows local changes.
@@ -201,7 +203,7 @@ impl KernelView {
         }
         // All events of a transaction precede the next reply.
         if matches!(event, ViewInput::Answered { .. }) || self.described.is_whole() {
-            self.end_transaction(None);
+            self.finish_rename_unless_in(None);
         }
     }
 
@@ -252,10 +254,10 @@ impl KernelView {
             self.caches().invalidate_names(&decided.change);
         }
 
-        // Only remote changes are queued for replay.
         let mut has_room = true;
         let mut is_due = !decided.is_own;
-        if !decided.is_own && !self.completes_rename(&decided.change) && self.concerns(znode) {
+        let is_queued = is_due && self.queue_if_rename(&decided.change);
+        if is_due && !is_queued && self.concerns(znode) {
             has_room = self.announcer.changes.queue_event(znode, *kind, *zxid, *after);
         }
 
@@ -295,7 +297,7 @@ impl KernelView {
     }
 
     fn session_changed(&mut self, state: SessionState, answered: Zxid) {
-        self.end_transaction(None);
+        self.finish_rename_unless_in(None);
         self.directory_times.missed(self.replies.now);
         self.forgotten.clear();
         self.announcer.session_changed(state, answered);

@@ -65,7 +65,7 @@ impl FileHandle {
 impl Committer {
     /// Returns the commit trigger for a `FLUSH`, which says whether this is the caller's last
     /// descriptor of the file. Reads `/proc` only if that matters.
-    pub(crate) async fn close_of<'a>(
+    pub(crate) async fn classify_close<'a>(
         &self,
         caller: Caller,
         file: &'a FileHandle,

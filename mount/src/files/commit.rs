@@ -73,7 +73,7 @@ enum CommitKind {
     Complete,
     /// Sets an unchanged value again, so that other mounts report the close. A failure loses no
     /// data, only that inotify event.
-    Completion,
+    CloseSignal,
 }
 
 pub(crate) struct Committer {
@@ -225,14 +225,14 @@ impl Committer {
         if trigger == Trigger::Change && state.stream.has_failed {
             Some((state.begin_interim_commit(0)?, CommitKind::Interim))
         } else if trigger.completes() && !state.is_changed() {
-            Some((state.begin_completion()?, CommitKind::Completion))
+            Some((state.begin_completion()?, CommitKind::CloseSignal))
         } else {
             Some((state.begin_commit()?, CommitKind::Complete))
         }
     }
 
-    /// Commits one handle: takes its changes out of the buffer, and sends them until they are in the
-    /// tree or have failed for good.
+    /// Commits one handle: takes its changes out of the buffer, and sends them. After a failure,
+    /// they return to the buffer or are reported as lost.
     async fn commit_alone(
         &self,
         file: &FileHandle,
@@ -281,11 +281,11 @@ impl Committer {
                     let stat = content.stat;
                     self.keep_committed(file, &inode, sent_at, content, &pending);
                     let completion = self.conclude(file, &inode.path, &pending, stage, stat).await;
-                    if stage == CommitKind::Completion {
+                    if stage == CommitKind::CloseSignal {
                         self.hide_completion(&inode, stat);
                     }
                     let Some(completion) = completion else { return Ok(()) };
-                    (pending, stage) = (completion, CommitKind::Completion);
+                    (pending, stage) = (completion, CommitKind::CloseSignal);
                 }
                 // An interim commit is not retried here: the timer first finds out whether it was
                 // applied.
@@ -338,13 +338,13 @@ impl Committer {
         // `exec 9> lock` buffers only a truncation. Dropping it loses no data once the lock
         // or the file is gone.
         let is_void = !changes.has_data() && failure.errno() == Errno::ESTALE;
-        match !keeps && stage != CommitKind::Completion {
+        match !keeps && stage != CommitKind::CloseSignal {
             true if is_void => self.mark_incomplete(file),
             true => self.report_loss(file, &failure),
             false => {}
         }
         file.state().fail_commit(keeps.then_some(changes));
-        if stage == CommitKind::Completion { Ok(()) } else { Err(failure) }
+        if stage == CommitKind::CloseSignal { Ok(()) } else { Err(failure) }
     }
 
     /// Ends a successful commit. If a leftover mark in the ACL makes other mounts mistake the final
@@ -369,7 +369,7 @@ impl Committer {
         let mut look = file.take_look();
         let is_next_version =
             commit.base().is_some_and(|it| next_version(it.version) == stat.version);
-        if stage == CommitKind::Completion && !is_next_version {
+        if stage == CommitKind::CloseSignal && !is_next_version {
             // Another client has written since this handle's last commit, perhaps during an outage.
             // The new version counts as announced, so its inotify event must cover that write and
             // close too.
@@ -436,7 +436,7 @@ impl Committer {
             let base = Value { data: Bytes::new(), version: 0 };
             let mut commit = Commit::ReadModify { changes: Changes::truncation(0), base };
             self.rebase(&inode, &mut commit).await?;
-            self.send_with_times(file, &inode.target(), &commit, CommitKind::Completion).await
+            self.send_with_times(file, &inode.target(), &commit, CommitKind::CloseSignal).await
         };
         let content = Box::pin(finished).await.ok()?;
         self.incomplete.lock().kept(&inode.path, &inode.znode.stat, content.stat.mzxid);

@@ -25,7 +25,7 @@ impl FileHandle {
     }
 
     /// Records a `FLUSH`: all reads so far have come before the kernel's `IN_CLOSE_WRITE`.
-    pub(crate) fn closing(&self) {
+    pub(crate) fn note_flush_for_watchers(&self) {
         let mut state = self.state();
         state.look = state.look.min(EarlyLook::AfterModify);
     }

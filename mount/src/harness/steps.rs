@@ -75,14 +75,14 @@ impl Filesystem {
     pub async fn commit(&self, file: &FileHandle) -> Result<()>
         { errno(self.committer.commit_named(Trigger::Fsync { has_written: true }, file).await) }
     pub fn flush_now(&self, caller: Caller, handle: u64) -> Option<Arc<FileHandle>>
-        { self.files.get(handle).filter(|file| now(self.committer.close_of(caller, file)).is_none_or(|close| close.decide(file).is_some())) }
+        { self.files.get(handle).filter(|file| now(self.committer.classify_close(caller, file)).is_none_or(|close| close.decide(file).is_some())) }
     pub fn close(&self, handle: u64) -> Option<close::Closing> { close::release(self, handle) }
     pub async fn finish_close(&self, closing: close::Closing)
         { close::finish_release(self, closing).await }
     pub fn locks_closed(&self, key: LockKey) -> Option<LockTicket>
         { drop(self.committer.end_file_lock(key)); self.locks.queues.table().unlock_all(key) }
     pub async fn end_locks(&self, inode: u64, process: u32, held: impl IntoIterator<Item = LockTicket>)
-        { close::end_locks(self, inode, process, held).await }
+        { close::release_contenders(self, inode, process, held).await }
 }
 
 #[rustfmt::skip]

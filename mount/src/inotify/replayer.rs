@@ -215,6 +215,7 @@ impl Replayer {
         let ask = |(znode, remote): &(Arc<str>, PendingChange)| {
             let this = self.clone();
             let znode = znode.clone();
+            // Its first event was a deletion, so the znode that the kernel knows is gone.
             let was_deleted = remote.was_there;
             tokio::spawn(async move { this.read(&znode, was_deleted).await })
         };

@@ -36,7 +36,7 @@ pub struct LookupReply {
     pub as_of: Option<Moment>,
 }
 
-/// `LOOKUP`. During an outage, the last known state may answer.
+/// `LOOKUP`. If no server answers soon, the last known state may.
 pub(crate) async fn lookup(
     fs: &Filesystem,
     caller: Caller,
@@ -56,9 +56,11 @@ pub(crate) async fn lookup(
     let began = fs.tree.now();
     let found = fs.tree.or_known(retry_if_renamed(fs, parent, request), known).await;
 
-    // The holder of a lost lock may be looking for it. A placeholder lets its `rmdir` reach the mount.
+    // The holder of a lost lock may be cleaning up, which these two detect.
     given_back::note_lookup(fs, caller, (parent, name)).await;
     area::note_lookup(fs, caller, (parent, name), began, &found).await;
+
+    // Without a placeholder for its lock, the kernel would not send that holder's `rmdir`.
     if found.as_ref().is_err_and(|failure| failure.errno() == Errno::ENOENT)
         && let Some(placeholder) = find_lock_placeholder(fs, caller, (parent, name)).await
     {

@@ -1,8 +1,8 @@
 //! `RENAME`: a single multi, or `EXDEV` so that mv(1) copies.
 //!
 //! ZooKeeper has no rename. The multi creates copies of the source's znodes, or sets the data of an
-//! existing target, and deletes the source. It fails if anything has changed since the mount has read
-//! it, and the mount then tries again.
+//! existing target, and deletes the source. It fails if the source has changed since the mount has
+//! read it, or the target is another znode. The mount then tries again.
 //!
 //! Start at [`try_rename`], whose phases are [`check`], [`plan`], [`commit`] and [`record`]. The
 //! special renames ([`exchange`], [`suffixed`], [`data`], [`in_place`]) reuse parts of these.
@@ -36,7 +36,7 @@ use crate::files::commit::CommitContext;
 use crate::files::policy::Trigger;
 use crate::naming;
 use crate::tree::catch_up::has_caught_up;
-use check::{CheckedNames, ReadFrom};
+use check::{CacheUse, CheckedNames};
 use name::Name;
 use plan::RenamePlan;
 
@@ -51,6 +51,7 @@ pub enum RenameKind {
     Exchange,
 }
 
+/// `RENAME`. A file that has lost written data may only take a free name.
 pub(crate) async fn rename(
     fs: &Filesystem,
     caller: Caller,
@@ -59,7 +60,7 @@ pub(crate) async fn rename(
     kind: RenameKind,
 ) -> Result<()> {
     let rename = |kind| Box::pin(rename_names(fs, caller, from, to, kind));
-    incomplete::guard(fs, [from, to], kind, rename).await
+    incomplete::protect_target(fs, [from, to], kind, rename).await
 }
 
 async fn rename_names(
@@ -112,7 +113,7 @@ async fn rename_with_retries(
     let moves_data = from.shown == naming::DATA || to.shown == naming::DATA;
     for attempt in 0..ATTEMPTS_MAX {
         let is_current = has_caught_up() || attempt > 0;
-        let read_from = if attempt == 0 { ReadFrom::Cache } else { ReadFrom::Servers };
+        let cache_use = if attempt == 0 { CacheUse::Optimistic } else { CacheUse::Exact };
         let zxid_before = fs.tree.service().last_zxid();
 
         let result = match (kind, to.suffix) {
@@ -121,7 +122,7 @@ async fn rename_with_retries(
                 Box::pin(suffixed::try_move(fs, caller, [&from, &to], suffix, kind)).await
             }
             _ if moves_data => data::try_move(fs, &from, &to, kind).await,
-            _ => try_rename(fs, caller, [&from, &to], kind, read_from).await,
+            _ => try_rename(fs, caller, [&from, &to], kind, cache_use).await,
         };
 
         match result {
@@ -132,6 +133,7 @@ async fn rename_with_retries(
             Ok(Attempt::Retry) => {}
             Err(failure) if !is_current && may_be_outdated(&failure) => {}
             Err(failure) if !to.omits_metadata && failure.code() == Some(ErrorCode::InvalidAcl) => {
+                // These servers accept no inode number in an ACL.
                 to.omits_metadata = true;
             }
             Err(failure) => return Err(failure),
@@ -149,9 +151,9 @@ async fn try_rename(
     caller: Caller,
     [from, to]: [&Name; 2],
     kind: RenameKind,
-    read_from: ReadFrom,
+    cache_use: CacheUse,
 ) -> Result<Attempt> {
-    let operands = check::read_operands(fs, [from, to], kind, read_from).await?;
+    let operands = check::read_operands(fs, [from, to], kind, cache_use).await?;
     let Attempt::Done(operands) = operands else { return Ok(Attempt::Retry) };
     // Whoever has the target open keeps its value. The read goes out now, ahead of the multi.
     let keep_old_value = save_content(fs, to.dentry());
@@ -162,7 +164,8 @@ async fn try_rename(
     }
 
     // Until the cache knows the new paths, a request with an old one would take its file for
-    // deleted. `renaming` holds back commits and replays, and `barriers` lookups and opens.
+    // deleted. So lookups and opens wait for `barriers`, and commits that find no znode for
+    // `renaming`.
     let renaming = fs.committer.begin_rename().await;
     let barriers = commit::raise_barriers(fs, &plan.sources, to);
     let sent_at = fs.cache.moment();

@@ -189,12 +189,13 @@ impl Driver {
         let quorum = self.zab.quorum().clone();
         self.configure(&quorum)?;
         self.step(zab::Event::Start)?;
-        self.execute_effects()?;
+        self.execute_replica_effects()?;
         self.publish_status();
         Ok(())
     }
 
-    /// Processes events and timeouts.
+    /// Processes events and timeouts. A write takes several turns: one prepares and proposes it, and
+    /// the one with the last acknowledgement of a quorum applies and answers it.
     pub fn turn(&mut self, events: &mut Vec<CoreEvent>) -> CoreResult {
         self.update_clock();
         for event in events.drain(..) {
@@ -203,7 +204,8 @@ impl Driver {
 
         // Timeouts come after the events, which may hold the answers that they wait for.
         if self.disk.has_synced() {
-            // An operation with several syncs may take longer than `syncLimit` on a disk that works.
+            // Only a sign of life, which acknowledges nothing: an operation with several syncs may
+            // take longer than `syncLimit` on a disk that works.
             self.step(zab::Event::Durable(DiskTicket::default()))?;
         }
         if self.zab.deadline().is_some_and(|due| due <= self.running.now_ms()) {
@@ -219,8 +221,8 @@ impl Driver {
         self.check_full_disk()?;
         self.maintain_leases()?;
 
-        // Only now are the prepared transactions proposed, all in one batch.
-        self.execute_effects()?;
+        // After all events, so that the writes of this turn can share a proposal.
+        self.execute_replica_effects()?;
 
         if let Some(backend) = self.disk.backend() {
             let runs_ahead = self.zab.delivered() > self.zab.durable();
@@ -333,6 +335,7 @@ impl Driver {
                 self.stop_by_ms.get_or_insert(self.now.monotonic_ms + HANDOVER_TIMEOUT_MS);
                 self.step(zab::Event::Shutdown)
             }
+            // Connections and requests of clients, and the end of a snapshot.
             other => {
                 if let CoreEvent::SnapshotDone(Ok(_)) = &other {
                     self.read_only.record_now();
@@ -651,7 +654,7 @@ impl Driver {
     }
 
     /// Executes the replica's effects, including those that they cause.
-    fn execute_effects(&mut self) -> CoreResult {
+    fn execute_replica_effects(&mut self) -> CoreResult {
         loop {
             if let Some(error) = self.effects.fatal.take() {
                 return Err(error);

@@ -1,5 +1,5 @@
 //! Starts a member: recovers its state from disk, opens the ports for peers and spawns the core
-//! thread. Start with [`start`].
+//! thread. [`recover`] comes first, and [`start`] takes its result.
 
 use std::collections::HashSet;
 use std::io;
@@ -109,8 +109,9 @@ pub fn recover(
     disks: Disks,
     environment: &Environment,
 ) -> Result<RecoveredMember, StartError> {
-    // Opening the files may need its space.
-    trim_history(config, &*disks.data, &*disks.log, &*environment.clock, false);
+    // Opening the files may need the space of the history.
+    let is_known_full = false;
+    trim_history(config, &*disks.data, &*disks.log, &*environment.clock, is_known_full);
     let options = recovery::storage_options(config);
     let mut storage = Storage::open(Arc::clone(&disks.data), Arc::clone(&disks.log), options)?;
     let incomplete = match config.is_member() {

@@ -99,7 +99,7 @@ pub struct ClientConnection {
     login: Login,
     /// Decoded headers and undecoded records of requests that are not processed yet.
     batch: VecDeque<(RequestHeader, Bytes)>,
-    /// The monotonic time in milliseconds at which they arrived.
+    /// The monotonic time in microseconds at which they arrived.
     received_us: u64,
     /// The monotonic time in milliseconds from which pings are answered ahead of pending requests.
     /// While only a session move is pending, they are answered at once.

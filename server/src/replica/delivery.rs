@@ -78,7 +78,7 @@ impl Replica {
         effects: &mut Effects,
     ) {
         let view = &mut LockedDatabase { tree, watches };
-        self.apply_move(txn);
+        self.apply_session_move(txn);
         let waiting = self.take_submitted(txn);
 
         // Reads that the client has sent before this write must not see it.

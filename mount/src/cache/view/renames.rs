@@ -4,7 +4,7 @@
 //! | step | when | what | where |
 //! |---|---|---|---|
 //! | 1 | at each event | while the events fit a rename, it is a [`Candidate`] and is queued for the replay | [`recognition`] |
-//! | 2 | after the last event, before any later reply | the inodes at and below `d` get their new znodes, so descriptors and working directories stay valid. It is now a [`PendingRename`] | [`KernelView::end_transaction`] |
+//! | 2 | after the last event, before any later reply | the inodes at and below `d` get their new znodes, so descriptors and working directories stay valid. It is now a [`PendingRename`] | [`KernelView::finish_rename_unless_in`] |
 //! | 3 | until the kernel's dentry `d` is invalidated | a call by that path gets `ESTALE`, and the kernel resolves it again | [`old_dentries`], `ops::estale` |
 //! | 4 | while earlier changes are replayed | only the replay helper still finds the inode as `d` | [`pending`], `inode_table::former_names` |
 //! | 5 | at its replay | the helper calls rename(2), which sends the inotify events. The inode gets the dentry `e` | [`KernelView::arrive`], `inotify::replayer::renames` |
@@ -101,7 +101,7 @@ impl KernelView {
 
     /// Moves the inodes of the detected rename, if any, once its transaction is complete: `next`,
     /// the zxid of the next watch event, is another one or `None`.
-    pub(super) fn end_transaction(&mut self, next: Option<Zxid>) {
+    pub(super) fn finish_rename_unless_in(&mut self, next: Option<Zxid>) {
         let complete = self.renames.candidate.take_if(|it| Some(it.rename.zxid) != next);
         if let Some(Candidate { rename, replaces }) = complete {
             if replaces {

@@ -28,7 +28,7 @@ impl Committer {
         commit: &Commit,
         stage: CommitKind,
     ) -> Result<Content> {
-        let send = self.send_as_creator(file, target, commit, stage);
+        let send = self.send_or_widen_acl(file, target, commit, stage);
         if self.identities.is_empty() {
             return send.await;
         }

@@ -1,4 +1,5 @@
-//! Turns the changes of a commit into a `setData`, on condition of the version that they rest on.
+//! Turns the changes of a commit into a `setData`. Unless they replace the whole value, it is
+//! conditional on the version that they were applied to.
 
 use bytes::Bytes;
 use fuser::Errno;
@@ -13,9 +14,11 @@ use crate::files::open_file::{Commit, Value};
 use crate::tree::{Content, Target};
 
 impl Committer {
+    /// Sends a commit.
+    ///
     /// Lets a program write a file that it has created without write permission, as `cp`, tar and
     /// git do. Servers check the ACL at the commit, so the mount grants itself access meanwhile.
-    pub(super) async fn send_as_creator(
+    pub(super) async fn send_or_widen_acl(
         &self,
         file: &FileHandle,
         target: &Target,
@@ -24,7 +27,7 @@ impl Committer {
     ) -> Result<Content> {
         let result = match stage {
             CommitKind::Interim => Box::pin(self.send_interim(file, target, commit)).await,
-            CommitKind::Complete | CommitKind::Completion => {
+            CommitKind::Complete | CommitKind::CloseSignal => {
                 self.send(file.inode, target, commit).await
             }
         };

@@ -47,7 +47,7 @@ impl Committer {
         let wanted = Some(times.of_version(expected));
 
         let stored = Box::pin(self.store_times(file.inode, wanted));
-        let sent = Box::pin(self.send_as_creator(file, target, commit, stage));
+        let sent = Box::pin(self.send_or_widen_acl(file, target, commit, stage));
         let sent = if before == wanted {
             Box::pin(self.send_and_unmark(file, target, commit, stage)).await
         } else if self.leaves_acl_alone(&znode, stage) {

@@ -27,34 +27,35 @@ pub(crate) async fn flush(
     key: LockKey,
     handle: u64,
 ) -> Result<()> {
+    // With `-o hard`, a locked file is committed while a timeout can still be retried.
     hard::commit_before_unlock(fs, key).await?;
 
     // The lock ends here at once, but its contender stays at the servers until the data is
     // committed.
     let held = fs.locks.queues.table().unlock_all(key);
-    let ending = fs.committer.end_file_lock(key);
+    let commit_under_lock = fs.committer.end_file_lock(key);
 
     let mut committed = Ok(());
     if let Some(file) = fs.files.get(handle) {
-        let close = fs.committer.close_of(caller, &file).await;
+        let close = fs.committer.classify_close(caller, &file).await;
         committed = fs.committer.commit(close, vec![file.clone()]).await;
-        file.closing();
+        file.note_flush_for_watchers();
         // Only the opener's close reports a value that was too large: other processes may merely
         // have inherited the descriptor.
-        let is_abandoned = file.state().is_abandoned;
-        if is_abandoned && caller.belongs_to(file.opening.thread) {
+        let was_too_large = file.state().is_abandoned;
+        if was_too_large && caller.belongs_to(file.opening.thread) {
             committed = Err(Errno::EFBIG.into());
         }
     }
 
-    ending.await;
-    end_locks(fs, key.inode, caller.thread, held).await;
+    commit_under_lock.await;
+    release_contenders(fs, key.inode, caller.thread, held).await;
     committed
 }
 
 /// Releases the file locks that a close has ended, after committing what the process has written to
 /// the file.
-pub(crate) async fn end_locks(
+pub(crate) async fn release_contenders(
     fs: &Filesystem,
     inode: u64,
     thread: u32,
@@ -90,6 +91,7 @@ pub(crate) fn release(fs: &Filesystem, handle: u64) -> Option<Closing> {
 
     let deletes_znode = ended.iter().any(|lock| lock.znode().is_some());
     if deletes_znode {
+        // The data of `NAME@fd` goes with its znode, so the end of no lock must commit it.
         *file.fences() = Default::default();
     }
     // The commit of a killed process may still be pending.
@@ -121,6 +123,7 @@ pub(crate) async fn finish_release(fs: &Filesystem, closing: Closing) {
         fs.committer.report_loss(&file, error);
     }
 
+    // Other mounts must report the close of a new empty file too, whose times stay as they were.
     if let Some((before, set)) = fs.committer.finish_empty(&file).await {
         fs.committer.hide_completion(&before, set);
     }
@@ -129,5 +132,5 @@ pub(crate) async fn finish_release(fs: &Filesystem, closing: Closing) {
 
     // Last, so that the next holder finds the data.
     let process = file.lock_mark().as_ref().map_or(0, |mark| mark.process);
-    end_locks(fs, file.inode, process, held).await;
+    release_contenders(fs, file.inode, process, held).await;
 }

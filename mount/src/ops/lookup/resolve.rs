@@ -118,6 +118,7 @@ async fn find_suffixed(
     let plain_name = naming::file_name(znode_name, directory.is_root()).ok_or(Errno::ENOENT)?;
     let known = settled_znode(fs, Dentry::new(directory.number, &plain_name)).await;
 
+    // A lock is never answered from the memory of `-o stale`, as `fs.reads` would.
     // Another host's private lock counts as absent, so that creating it fails with `EEXIST` and not
     // `EACCES`.
     let znode = fs.tree.fetch(&path, known.as_ref()).await.unless(ErrorCode::NoAuth)?;

@@ -25,7 +25,8 @@ pub(super) enum CheckedNames {
     Different(Box<[Name; 2]>),
 }
 
-/// Parses both names, and checks that the caller may remove the one and take the other.
+/// Parses both names, and checks that the caller may remove the one and take the other. If the
+/// source is a lock, commits what was written under it.
 pub(super) async fn check_names(
     fs: &Filesystem,
     caller: Caller,
@@ -67,12 +68,12 @@ pub(super) async fn check_names(
     Ok(CheckedNames::Different(Box::new([from, to])))
 }
 
-/// Where an attempt gets its operands. The first trusts the cache, since the multi fails if that
-/// was wrong.
+/// The first attempt takes the source's value and the target's absence from the cache, since the
+/// multi fails if they are wrong.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReadFrom {
-    Cache,
-    Servers,
+pub(super) enum CacheUse {
+    Optimistic,
+    Exact,
 }
 
 /// The source and the target, as one attempt has found them.
@@ -90,9 +91,9 @@ pub(super) async fn read_operands(
     fs: &Filesystem,
     [from, to]: [&Name; 2],
     kind: RenameKind,
-    read_from: ReadFrom,
+    cache_use: CacheUse,
 ) -> Result<Attempt<Operands>> {
-    let trusts_cache = read_from == ReadFrom::Cache;
+    let trusts_cache = cache_use == CacheUse::Optimistic;
     let (looked_up, shape) = from.find(fs).await?;
 
     let is_free = trusts_cache && fs.cache.lock().is_absent(&to.path, Proof::Reply);
@@ -129,7 +130,8 @@ pub(super) async fn read_operands(
     Ok(Attempt::Done(Operands { sources, shape, lifetime, target }))
 }
 
-/// Gives the copies of the sources the ACLs, lifetime and inode numbers for their new place.
+/// Gives the copies of the sources the ACLs, lifetime and inode numbers for their new place. Fails
+/// for the top of an access rule, and for a lock directory that would stop being a lock.
 async fn adapt_to_new_place(
     fs: &Filesystem,
     [from, to]: [&Name; 2],

@@ -11,8 +11,8 @@ use crate::tree::Shape;
 use crate::tree::barriers::Barrier;
 use crate::tree::rename::{MovedZnode, NewStats};
 
-/// Closes a kept target to the readers that the source does not have, and notes its new ACL in the
-/// plan. This must precede the multi, which cannot set an ACL and may bring a secret.
+/// Closes a kept target to the readers that the source does not have, if this mount may set its ACL.
+/// This must precede the multi, which cannot set an ACL and may bring a secret.
 pub(super) async fn restrict_kept_target(
     fs: &Filesystem,
     plan: &mut RenamePlan<'_>,

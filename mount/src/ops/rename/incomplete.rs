@@ -14,7 +14,7 @@ use crate::ops::lifetimes::path_of;
 use crate::ops::lookup::refresh::refresh;
 
 /// Runs `rename` with the kind of rename that the files allow.
-pub(super) async fn guard<F: Future<Output = Result<()>>>(
+pub(super) async fn protect_target<F: Future<Output = Result<()>>>(
     fs: &Filesystem,
     [from, to]: [(u64, &OsStr); 2],
     kind: RenameKind,

@@ -99,7 +99,7 @@ impl Election {
         self.settled.clear();
         self.resend_ms = state.settings.resend_min_ms;
         self.start_round(state, self.first_vote(state));
-        self.check(state)
+        self.try_decide(state)
     }
 
     /// Returns whether the elected leader has voted for a better candidate in the same round, and
@@ -178,7 +178,7 @@ impl Election {
     pub(super) fn link_down(&mut self, state: &mut ZabState, peer: ServerId) -> Option<ServerId> {
         self.reachable.remove(&peer);
         self.candidacy.forget(peer);
-        if self.state == PeerState::Looking { self.check(state) } else { None }
+        if self.state == PeerState::Looking { self.try_decide(state) } else { None }
     }
 
     /// Sends the vote again. Returns the elected leader if the wait for a better vote is over.
@@ -215,7 +215,7 @@ impl Election {
         let counts = state.quorum.is_voter(from);
         match notification.state {
             PeerState::Looking if counts => self.on_looking(state, from, notification),
-            PeerState::Looking => self.on_looking_without_vote(state, from, notification),
+            PeerState::Looking => self.on_looking_non_voter(state, from, notification),
             PeerState::Following if counts => self.on_settled(state, from, notification),
             // The leader may be a voter only in a newer configuration. It is accepted only if a
             // quorum follows it.
@@ -264,7 +264,7 @@ impl Election {
 
         self.received.insert(from, ReceivedVote::of(notification));
         self.settled.remove(&from);
-        self.check(state)
+        self.try_decide(state)
     }
 
     /// Returns whether a candidate is acceptable: it is a voter, or its history is more recent than
@@ -289,7 +289,7 @@ impl Election {
     }
 
     /// Answers a replica that is not a voter. Its vote never counts.
-    fn on_looking_without_vote(
+    fn on_looking_non_voter(
         &mut self,
         state: &mut ZabState,
         from: ServerId,
@@ -302,7 +302,7 @@ impl Election {
             self.start_round(state, self.first_vote(state));
         }
         self.answer(state, from);
-        if is_later { self.check(state) } else { None }
+        if is_later { self.try_decide(state) } else { None }
     }
 
     fn on_settled(
@@ -317,12 +317,12 @@ impl Election {
         if notification.round == self.round {
             self.received.insert(from, ReceivedVote::of(notification));
             // The votes of the quorum may not have arrived here, even if it elected this replica.
-            let chosen = state.quorum.has_quorum(|id| names(&self.received, id, leader));
+            let chosen = state.quorum.has_quorum(|id| has_voted_for(&self.received, id, leader));
             if chosen && (leader == state.id || self.leads(leader)) && self.may_lead(state, leader)
             {
                 return Some(leader);
             }
-            if let Some(leader) = self.check(state) {
+            if let Some(leader) = self.try_decide(state) {
                 return Some(leader);
             }
             // The leader has counted this vote, and may need a voter that reaches no other.
@@ -333,7 +333,8 @@ impl Election {
 
         // Members of one ensemble may differ in zxid and round, so these are not compared. They may
         // also know an older or a newer configuration than this replica.
-        let followed = state.quorum.has_quorum_of_any(|id| names(&self.settled, id, leader));
+        let followed =
+            state.quorum.has_quorum_of_any(|id| has_voted_for(&self.settled, id, leader));
         if followed && leader != state.id && self.leads(leader) {
             self.round = notification.round;
             self.vote = notification.vote;
@@ -353,7 +354,7 @@ impl Election {
 
     /// Returns the leader if a quorum agrees and all reachable voters have voted. If only a quorum
     /// agrees, starts the wait for better votes.
-    fn check(&mut self, state: &ZabState) -> Option<ServerId> {
+    fn try_decide(&mut self, state: &ZabState) -> Option<ServerId> {
         let agrees = |heard: &ReceivedVote| heard.vote == self.vote;
         let genesis = self.genesis(state);
         let agreed = state.is_voter()
@@ -484,6 +485,6 @@ fn rank(state: &ZabState, vote: Vote) -> (Epoch, Zxid, bool, ServerId) {
     (vote.epoch, vote.zxid, is_known, vote.leader)
 }
 
-fn names(votes: &BTreeMap<ServerId, ReceivedVote>, id: ServerId, leader: ServerId) -> bool {
+fn has_voted_for(votes: &BTreeMap<ServerId, ReceivedVote>, id: ServerId, leader: ServerId) -> bool {
     votes.get(&id).is_some_and(|heard| heard.vote.leader == leader)
 }

@@ -127,8 +127,8 @@ struct CommandQueue {
     is_backlog: AtomicBool,
 }
 
-/// Called on the log thread with each event, and with whether the log has no more work. Must not
-/// block.
+/// Called on the log thread with each event, and with whether the log is idle enough to run the
+/// core itself. Must not block.
 pub(crate) type OnLogEvent = Box<dyn Fn(LogEvent, bool) + Send>;
 
 /// Sends requests to the log thread. Cheap to clone; no method blocks.
@@ -168,7 +168,8 @@ impl LogHandle {
         self.send(LogCommand::Barrier(work));
     }
 
-    /// Like [`barrier`](Self::barrier), but the appends before and after `work` share a sync.
+    /// Runs `work` on the log thread. Unlike a [`barrier`](Self::barrier), it does not wait for
+    /// earlier appends to be durable.
     pub(crate) fn aside(&self, work: impl FnOnce() + Send + 'static) {
         self.send(LogCommand::Aside(Box::new(work)));
     }
@@ -387,7 +388,7 @@ impl LogWorker {
             }
         }
 
-        // The group commit: one sync for all appends above.
+        // The group commit: one sync for all appends that are still pending.
         self.flush()?;
         Ok(ControlFlow::Continue(()))
     }

@@ -154,7 +154,7 @@ impl Replica {
 
     /// Closes a session's former connection if `txn` is a session move. A connection whose own move
     /// is pending stays open: it is the target of this move or of a later one.
-    pub(in crate::replica) fn apply_move(&mut self, txn: &Txn) {
+    pub(in crate::replica) fn apply_session_move(&mut self, txn: &Txn) {
         if is_move(txn)
             && self
                 .by_session

@@ -17,8 +17,8 @@ impl KernelView {
     }
 
     /// Processes a remote change. Returns whether it was queued as the end of a rename.
-    pub(in crate::cache::view) fn completes_rename(&mut self, change: &ZnodeChange) -> bool {
-        self.end_transaction(change.zxid);
+    pub(in crate::cache::view) fn queue_if_rename(&mut self, change: &ZnodeChange) -> bool {
+        self.finish_rename_unless_in(change.zxid);
         if !self.may_rename(&change.path) {
             return false;
         }

@@ -64,7 +64,7 @@ pub(crate) async fn needs_server(
         let opener = file.state().opener();
         return opener == caller.thread || caller.belongs_to(opener);
     }
-    fs.committer.close_of(caller, file).await.decide(file).is_some()
+    fs.committer.classify_close(caller, file).await.decide(file).is_some()
 }
 
 /// With `-o hard`, commits what was written under a file lock. Fails after a timeout, with the lock
