@@ -162,7 +162,7 @@ pub use connect_string::{ConnectString, PORT_DEFAULT, format_address};
 pub use delivery::FilterNews;
 pub use delivery::{Delivery, SessionState, Sink};
 pub use error::Error;
-pub use four_letter_word::four_letter_word;
+pub use four_letter_word::{four_letter_word, four_letter_word_within};
 #[doc(hidden)]
 pub use offline::OfflineConnection;
 pub use operations::{Operations, ReplyFuture, if_exists, multi_records};

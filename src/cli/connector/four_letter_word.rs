@@ -16,20 +16,13 @@ pub async fn four_letter_word(
     tls: Option<&ClientTls>,
 ) -> io::Result<String> {
     let server: ConnectString = address.parse().map_err(io::Error::other)?;
-    let exchange = async {
-        let (host, port) = &server.servers[0];
-        let answer = client::four_letter_word((host, *port), word, tls).await;
-        match answer {
-            Err(error) if tls.is_some() => {
-                let answer = client::four_letter_word((host, *port), word, None).await;
-                answer.map_err(|_| error)
-            }
-            answer => answer,
+    let (host, port) = &server.servers[0];
+    let ask = |tls| client::four_letter_word_within(TIMEOUT, (host, *port), word, tls);
+    match ask(tls).await {
+        Err(error) if tls.is_some() && error.kind() != io::ErrorKind::TimedOut => {
+            ask(None).await.map_err(|_| error)
         }
-    };
-    match tokio::time::timeout(TIMEOUT, exchange).await {
-        Ok(answer) => answer,
-        Err(_) => Err(io::Error::other("no answer within 2 s")),
+        answer => answer,
     }
 }
 

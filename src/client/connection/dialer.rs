@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::host_list::HostList;
 use crate::connect_string::format_address;
-use crate::tls::errors::ConnectionFailure;
+use crate::tls::errors::{ConnectionFailure, HANDSHAKE_STALLED};
 use crate::tls::{ClientTls, Transport, errors};
 
 /// Time between the starts of two connection attempts.
@@ -34,21 +34,34 @@ const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 // The "reasons" of attempts that have neither failed nor succeeded.
 const RESOLVING: &str = "still resolving host name";
 const CONNECTING: &str = "still connecting";
+/// In the order of an attempt's steps.
+const IN_PROGRESS: [&str; 3] = [RESOLVING, CONNECTING, HANDSHAKE_STALLED];
 
 /// All servers tried since the last connection, each with the reason of its last failure.
 #[derive(Clone, Default)]
 pub(crate) struct Attempts(Arc<Mutex<Vec<(String, ConnectionFailure)>>>);
 
 impl Attempts {
-    /// Sets the reason of a server. The start of a new attempt does not replace an earlier failure.
+    /// Sets the reason of a server. A new attempt does not replace a failure or a later step.
     pub(crate) fn set_reason(&self, server: &str, failure: impl Into<ConnectionFailure>) {
         let failure = failure.into();
-        let in_progress = |it: &ConnectionFailure| [RESOLVING, CONNECTING].contains(&&*it.reason);
+        let progress = |it: &ConnectionFailure| {
+            IN_PROGRESS.iter().position(|step| *step == it.reason).unwrap_or(IN_PROGRESS.len())
+        };
         let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match attempts.iter_mut().find(|(known, _)| known == server) {
-            Some((_, known)) if in_progress(&failure) && !in_progress(known) => {}
+            Some((_, known)) if progress(&failure) < progress(known) => {}
             Some((_, known)) => *known = failure,
             None => attempts.push((server.into(), failure)),
+        }
+    }
+
+    fn end_handshake(&self, server: &str) {
+        let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, known)) = attempts.iter_mut().find(|(known, _)| known == server)
+            && known.reason == HANDSHAKE_STALLED
+        {
+            *known = CONNECTING.into();
         }
     }
 
@@ -269,20 +282,25 @@ impl Dialer {
         self.start_at = Instant::now() + ATTEMPT_INTERVAL;
         self.connecting.push((candidate.clone(), Instant::now()));
         let timeout = self.timeout();
-        let tls = self.tls.clone();
+        let (tls, attempts) = (self.tls.clone(), self.attempts.clone());
         self.connects.spawn(async move {
+            let mut step = String::new();
             let connected = async {
                 let stream = TcpStream::connect(candidate.address).await;
                 let stream = stream.map_err(|error| describe(&error))?;
-                match &tls {
-                    Some(tls) => tls.connect(&candidate.host, stream).await,
-                    None => Ok(Transport::new(stream)),
-                }
+                let Some(tls) = &tls else { return Ok(Transport::new(stream)) };
+
+                step = format!(": {HANDSHAKE_STALLED}");
+                attempts.set_reason(&candidate.server, HANDSHAKE_STALLED);
+                let transport = tls.connect(&candidate.host, stream).await;
+                attempts.end_handshake(&candidate.server);
+                transport
             };
             let result = match tokio::time::timeout(timeout, connected).await {
                 Ok(result) => result,
                 Err(_) => {
-                    Err(format!("connection timed out after {:.1} s", timeout.as_secs_f64()).into())
+                    Err(format!("connection timed out after {:.1} s{step}", timeout.as_secs_f64())
+                        .into())
                 }
             };
             (candidate, result)

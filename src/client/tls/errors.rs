@@ -12,6 +12,11 @@ pub(crate) const EXPIRED: &str =
 pub(crate) const REVOKED: &str =
     "the server rejected the client's certificate (tls-cert) as revoked";
 
+/// The reason while a server that has accepted the connection does not complete the handshake. The
+/// hellos are the first large packets, above all with the post-quantum key exchange.
+pub(crate) const HANDSHAKE_STALLED: &str =
+    "TLS handshake unanswered (the server hangs, or the path drops large packets: check the MTU)";
+
 /// Why a connection has ended, or could not be opened.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{reason}")]
