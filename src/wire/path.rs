@@ -3,6 +3,8 @@
 //! Paths are plain `&str`. Programs validate them once, on input; all other functions here expect a
 //! valid path.
 
+#[doc(hidden)]
+pub mod clients;
 pub mod condition;
 #[doc(hidden)]
 pub mod report;

@@ -1,6 +1,7 @@
 //! Processes the input of a connection: decodes requests, answers reads and passes writes to the
 //! core. No I/O: a task or the simulator reads and writes the data.
 
+mod client_list;
 mod long_listing;
 mod pings;
 
@@ -395,6 +396,8 @@ impl ClientConnection {
                     });
                     self.login.record_writer(&self.shared, &connection, session_id, &request);
                     writes.push(WriteRequest { op_code, request });
+                } else if client_list::cursor(&request).is_some() {
+                    client_list::queue(request, &mut outbox);
                 } else if outbox.pending.is_empty() {
                     let before = outbox.buffer.len();
                     let watches = watches.as_deref_mut();
@@ -471,6 +474,8 @@ impl ClientConnection {
         if !self.has_deferred() {
             return;
         }
+        self.answer_client_list();
+
         let shared = Arc::clone(&self.shared);
         let tree = shared.database.tree.read();
         let mut watches = shared.database.watches.lock();
@@ -478,7 +483,7 @@ impl ClientConnection {
         let mut outbox = connection.outbox();
         let now_ms = shared.clock.monotonic_ms();
         let mut work = 0;
-        while work < WORK_MAX && outbox.has_room() {
+        while work < WORK_MAX && outbox.has_room() && !client_list::is_next(&outbox) {
             let Some((request, reply_length)) = outbox.pop_local() else { break };
             let before = outbox.buffer.len();
             let answer =

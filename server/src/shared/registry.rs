@@ -23,7 +23,7 @@ pub struct ConnectionRegistry {
 
 #[derive(Debug, Default)]
 struct RegistryState {
-    connections: HashMap<ConnectionId, Arc<Connection>>,
+    connections: BTreeMap<ConnectionId, Arc<Connection>>,
     /// The connections without a ConnectRequest, oldest first.
     waiting: BTreeMap<ConnectionId, Arc<Connection>>,
     addresses: HashMap<IpAddr, Address>,
@@ -128,9 +128,13 @@ impl ConnectionRegistry {
 
     /// Returns all connections, oldest first.
     pub fn all(&self) -> Vec<Arc<Connection>> {
-        let mut all: Vec<_> = self.state.lock().connections.values().cloned().collect();
-        all.sort_by_key(|connection| connection.id);
-        all
+        self.state.lock().connections.values().cloned().collect()
+    }
+
+    /// Returns up to `count` connections from `first` on, oldest first.
+    pub(crate) fn page(&self, first: ConnectionId, count: usize) -> Vec<Arc<Connection>> {
+        let state = self.state.lock();
+        state.connections.range(first..).take(count).map(|(_, one)| Arc::clone(one)).collect()
     }
 
     /// Stops accepting connections and returns the existing ones.

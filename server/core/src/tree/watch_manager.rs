@@ -115,6 +115,8 @@ struct Watcher {
     first: u32,
     /// Number of data watches.
     data_count: u32,
+    /// Number of watches of any kind.
+    count: u32,
     /// The last trigger that notified it, so that it is notified only once.
     notified: u64,
 }
@@ -220,6 +222,7 @@ impl WatchManager {
                     id: watcher,
                     first: NONE,
                     data_count: 0,
+                    count: 0,
                     notified: 0,
                 });
                 self.watcher_index.insert(watcher, number);
@@ -354,6 +357,11 @@ impl WatchManager {
         self.summary.watches + self.child_count
     }
 
+    /// Returns the number of watches that a connection has set.
+    pub fn count_of(&self, watcher: WatcherId) -> u32 {
+        self.watcher_index.get(&watcher).map_or(0, |&number| self.watchers[number].count)
+    }
+
     /// Returns the numbers for the command `wchs`, which includes only data watches.
     pub fn summary(&self) -> WatchSummary {
         self.summary
@@ -467,6 +475,8 @@ impl WatchManager {
         };
         count(&mut self.recursive_count, RECURSIVE);
         count(&mut self.child_count, CHILD_TABLE);
+        let watcher = &mut self.watchers[self.watches[number].watcher];
+        watcher.count = watcher.count + kinds.count_ones() - old.count_ones();
         if (kinds & DATA_TABLE != 0) != (old & DATA_TABLE != 0) {
             self.count_data(number, kinds & DATA_TABLE != 0);
         }
