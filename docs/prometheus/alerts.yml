@@ -25,6 +25,11 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} takes no writes because its disk is full"
+      - alert: ZnodefsDataFilesMissing
+        expr: data_files_missing{job="znodefs"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "data files of {{ $labels.instance }} were deleted: save the tree with znode export / before any restart"
       - alert: ZnodefsTreeAlmostFull
         expr: max by (job) (tree_bytes{job="znodefs"} / (max_tree_bytes{job="znodefs"} > 0)) > 0.8
         labels: { severity: warning }
@@ -47,7 +52,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} requests wait for an answer of {{ $labels.instance }}"
+          summary: "{{ $value }} requests wait for an answer of {{ $labels.instance }}: see znode ensemble clients"
       - alert: ZnodefsClientsRejected
         expr: increase(connection_rejected{job="znodefs"}[5m]) > 0
         labels: { severity: warning }

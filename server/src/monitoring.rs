@@ -4,6 +4,8 @@
 
 pub(crate) mod admin;
 pub(crate) mod certificates;
+pub(crate) mod data_files;
 pub(crate) mod four_letter_word;
 pub(crate) mod reachability;
 pub(crate) mod status_line;
+pub(crate) mod trends;

@@ -20,7 +20,7 @@ use crate::config::client_tls::PortSecurity;
 use crate::ensemble::{self, CoreResult, RecoveredMember};
 use crate::error::StartError;
 use crate::monitoring::admin::{self, HttpRoutes};
-use crate::monitoring::certificates;
+use crate::monitoring::{certificates, trends};
 use crate::net;
 use crate::persistence::{Disks, directories};
 use crate::security::revoked::RevokedKeys;
@@ -144,6 +144,7 @@ impl Server {
             return Err(error);
         }
         server.tasks.push(tokio::spawn(crate::shared::fan_out::run(Arc::clone(&shared))));
+        server.tasks.push(tokio::spawn(trends::run(Arc::clone(&shared))));
         for (listener, offer) in http_ports {
             server.tasks.push(admin::start(listener, offer, Arc::clone(&shared)));
         }

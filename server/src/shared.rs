@@ -48,7 +48,7 @@ use limits::Limits;
 use listeners::Listeners;
 use metrics::Metrics;
 use registry::ConnectionRegistry;
-use status::{Reachability, ReplicaStatus};
+use status::{Reachability, ReplicaStatus, Trends};
 
 /// ZooKeeper's initial trace mask: client requests, server packets, sessions and warnings.
 const DEFAULT_TRACE_MASK: i64 = 1 << 1 | 1 << 4 | 1 << 5 | 1 << 8;
@@ -74,6 +74,9 @@ pub struct SharedState {
     pub(crate) certificates: Mutex<CertificateHealth>,
     /// What the last check of the other voters has found.
     pub(crate) reachability: Mutex<Reachability>,
+    /// What the last check of the data directories has found.
+    pub(crate) lost_files: Mutex<Option<String>>,
+    pub(crate) trends: Mutex<Trends>,
     pub(crate) leases: Leases,
     /// The bytes that wait to be sent to the leader, or to each learner, at the last look.
     pub(crate) backlogs: Mutex<BTreeMap<ServerId, usize>>,
@@ -127,6 +130,8 @@ impl SharedState {
             client_tls: None,
             certificates: Mutex::default(),
             reachability: Mutex::default(),
+            lost_files: Mutex::default(),
+            trends: Mutex::default(),
             leases: Leases::default(),
             backlogs: Mutex::default(),
             database,

@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 use tracing::{debug, warn};
 use znodefs_core::request_processor::SavedWriteTimes;
 
+use crate::monitoring::data_files::FileCheck;
 use crate::persistence::files::contact::Contact;
 use crate::persistence::files::optional::WRITE_TIMES;
 use crate::persistence::history;
@@ -93,7 +94,8 @@ pub trait Workers: Send + Sync {
 }
 
 /// Starts a task that trims the history, records a member's contact with its quorum, and purges old
-/// files if that is periodic (`autopurge.purgeInterval`) or space is short.
+/// files if that is periodic (`autopurge.purgeInterval`) or space is short. It also looks for
+/// deleted files.
 pub(crate) fn purge_periodically(
     runtime: &Handle,
     shared: &Arc<SharedState>,
@@ -109,6 +111,7 @@ pub(crate) fn purge_periodically(
         let mut is_purge_due = false;
         // The files may be those of the previous process.
         let mut contact = Contact::Unknown;
+        let mut check = FileCheck::default();
         loop {
             let (shared, snapshots, reader) = files.clone();
             let work = move || {
@@ -122,9 +125,11 @@ pub(crate) fn purge_periodically(
                     false => make_room(&shared, &snapshots, &reader),
                 }
                 *shared.history.lock() = history::extent(data, log).unwrap_or_default();
+                check.run(&shared, data, &reader);
+                check
             };
             // The log contains the message of a panic; the next round retries.
-            let _ = tasks.spawn_blocking(work).await;
+            check = tasks.spawn_blocking(work).await.unwrap_or_default();
             is_purge_due = tokio::select! {
                 _ = purges.tick(), if !interval.is_zero() => true,
                 () = tokio::time::sleep(TRIM_INTERVAL) => false,

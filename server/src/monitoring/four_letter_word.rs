@@ -7,6 +7,7 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
 use znodefs::OpCode;
+use znodefs::program::metrics::tree_warning;
 use znodefs::wire::membership::parse_members;
 
 use crate::config::FourLetterWords;
@@ -180,7 +181,18 @@ pub(super) fn warning_lines(shared: &SharedState, status: &ReplicaStatus) -> Str
     let certificates = shared.certificates.lock().warning(shared.clock.wall_ms());
     let network = shared.reachability.lock().warning();
     let disk = is_full.then(|| "the disk is full; writes and new sessions need free space".into());
-    let warnings = [("Certificates", certificates), ("Network", network), ("Disk", disk)];
+    let disk = shared.lost_files.lock().clone().or(disk);
+    let tree_bytes = shared.database.tree.read().size();
+    let tree = tree_warning(tree_bytes as f64, shared.config.limits.tree_bytes as f64);
+    let trends = shared.trends.lock().warning.clone();
+
+    let warnings = [
+        ("Certificates", certificates),
+        ("Network", network),
+        ("Disk", disk),
+        ("Tree", tree),
+        ("Trends", trends),
+    ];
     warnings.into_iter().filter_map(|(part, text)| Some(format!("{part}: {}\n", text?))).collect()
 }
 

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use znodefs::Epoch;
+use znodefs::{Epoch, Zxid};
 
 use znodefs_core::zab::ServerId;
 
@@ -72,6 +72,14 @@ impl ReplicaStatus {
     pub fn serves_any_client(&self) -> bool {
         self.serving || self.read_only
     }
+}
+
+/// What the last minutes have shown.
+#[derive(Debug, Default)]
+pub(crate) struct Trends {
+    pub warning: Option<String>,
+    /// The last applied transaction of a minute ago; zero in the first minute.
+    pub zxid_minute_ago: Zxid,
 }
 
 /// What could keep this replica and the other voters from finding each other in an election.

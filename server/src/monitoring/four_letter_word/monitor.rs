@@ -165,6 +165,8 @@ fn collect(shared: &SharedState) -> MetricList {
     let uptime_ms = shared.clock.monotonic_ms().saturating_sub(since_ms);
     add_load(shared, uptime_ms, &mut all);
     all.gauge("disk_full", u8::from(status.disk_full), "1 while the disk is too full for writes");
+    let has_lost_files = u8::from(shared.lost_files.lock().is_some());
+    all.gauge("data_files_missing", has_lost_files, "1 while files that a restart needs are gone");
     let unreachable = shared.reachability.lock().unreachable.len();
     all.gauge("unreachable_voters", unreachable, "Voters with a port that cannot be reached");
     add_history(shared, &mut all);
@@ -177,6 +179,8 @@ fn collect(shared: &SharedState) -> MetricList {
     });
     if status.role != ReplicaRole::Standalone {
         all.add("last_zxid", MetricValue::Zxid(last_applied), "Last applied transaction");
+        let earlier = MetricValue::Zxid(shared.trends.lock().zxid_minute_ago);
+        all.add("zxid_minute_ago", earlier, "Last applied transaction of a minute ago");
         add_member(shared, &status, &mut all);
     }
     if status.role == ReplicaRole::Leader {
