@@ -14,6 +14,7 @@ mod connector;
 mod demo;
 mod ensemble_status;
 mod failure;
+mod help;
 mod mirror;
 mod output;
 mod setup;
@@ -26,15 +27,15 @@ mod web;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
 use znodefs::client::ConnectString;
 use znodefs::connection::ConnectionArguments;
 use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
+use znodefs::program::mounted;
 use znodefs::program::output::print_usage;
 use znodefs::program::packaging::{self, Manual};
 
-use arguments::{mounted, parse_servers_after_command};
+use arguments::parse_servers_after_command;
 use commands::Command;
 use completion::{PATH_ARGUMENTS, with_znode_paths};
 use connector::Given;
@@ -85,7 +86,8 @@ fn parse_command_line<T: Into<OsString> + Clone>(
 ) -> Result<Cli, clap::Error> {
     let mut command = definition();
     let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
-    let matches = command.try_get_matches_from_mut(&arguments).map_err(suggest_status)?;
+    let matches = command.try_get_matches_from_mut(&arguments);
+    let matches = matches.map_err(|error| help::improve(error, definition(), &arguments))?;
     if !arguments.iter().any(|argument| argument == "--") {
         check_data(&mut command, &matches)?;
     }
@@ -111,15 +113,6 @@ fn parse_command_line<T: Into<OsString> + Clone>(
         )
     );
     Ok(cli)
-}
-
-/// Suggests `ensemble status` for `znode status`. By spelling alone, clap suggests `stat`.
-fn suggest_status(mut error: clap::Error) -> clap::Error {
-    if error.get(ContextKind::InvalidSubcommand) == Some(&ContextValue::String("status".into())) {
-        let suggestion = ContextValue::String("znode ensemble status".into());
-        error.insert(ContextKind::SuggestedSubcommand, suggestion);
-    }
-    error
 }
 
 fn znode_arguments(matches: &ArgMatches) -> Vec<String> {
@@ -269,13 +262,6 @@ mod tests {
     #[test]
     fn the_command_line_definition_is_valid() {
         definition().debug_assert();
-    }
-
-    #[test]
-    fn status_leads_to_the_status_of_the_ensemble() {
-        let error = parse_command_line(["znode", "status"]).unwrap_err();
-        assert!(error.to_string().contains("'znode ensemble status'"), "{error}");
-        assert_eq!(error.exit_code(), 2);
     }
 
     #[test]

@@ -7,11 +7,15 @@
 //! Programs must keep working if their log or output cannot be written, so nothing here panics.
 
 pub mod descriptors;
+#[doc(hidden)]
+pub mod help;
 pub mod http;
 pub mod log;
 pub mod memory;
 pub mod metrics;
 pub mod mount_table;
+#[doc(hidden)]
+pub mod mounted;
 pub mod newcomers;
 pub mod output;
 pub mod packaging;

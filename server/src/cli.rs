@@ -6,12 +6,12 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches, Parser};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
 use znodefs::program::packaging::{self, Manual};
-use znodefs::program::{descriptors, memory, output, service_manager};
+use znodefs::program::{descriptors, help, memory, output, service_manager};
 
 use crate::config::{ConfigError, LoadedConfig, ServerConfig};
 use crate::error::StartError;
@@ -125,7 +125,8 @@ pub fn main() -> ExitCode {
     if let Some(code) = packaging::answer(Arguments::command, MANUAL) {
         return code;
     }
-    let arguments = match Arguments::try_parse() {
+    let matches = help::fitted(Arguments::command(), std::env::args_os()).try_get_matches();
+    let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
         Err(error) => return output::print_usage("znoded", &error),
     };

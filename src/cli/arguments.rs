@@ -1,7 +1,5 @@
 //! Parsers for arguments that several commands share.
 
-pub mod mounted;
-
 use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
 use std::fs::File;

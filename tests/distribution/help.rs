@@ -1,12 +1,14 @@
-//! `--help` and `--version`.
+//! `-h`, `--help`, `--version`, and the answers to unknown commands.
 
 use std::path::Path;
 use std::process::Command;
 
 use znodefs_tests::{Ran, Shell, binary};
 
-fn run(name: &str, argument: &str) -> Ran {
-    Shell::new(Path::new("/")).run(Command::new(binary(name)).arg(argument))
+use crate::manual::commands;
+
+fn run(name: &str, arguments: &str) -> Ran {
+    Shell::new(Path::new("/")).run(Command::new(binary(name)).args(arguments.split_whitespace()))
 }
 
 #[test]
@@ -22,5 +24,42 @@ fn every_command_explains_itself() {
         }
         assert!(run(name, "--version").ok().contains(env!("CARGO_PKG_VERSION")));
         assert_eq!(run(name, "--no-such-option").code, 2);
+    }
+}
+
+#[test]
+fn the_short_help_fits_a_screen() {
+    for program in ["znode", "znoded", "znode-mount"] {
+        let mut pending = vec![String::new()];
+        while let Some(command) = pending.pop() {
+            let [short, long] =
+                ["-h", "--help"].map(|flag| run(program, &format!("{command} {flag}")).ok());
+            assert!(short.lines().count() <= 40 && !short.contains("--tls-ca"), "{short}");
+            pending.extend(commands(&long).map(|inner| format!("{command} {inner}")));
+        }
+    }
+    assert!(run("znode", "get --help").ok().contains("--tls-ca"));
+}
+
+#[test]
+fn the_usual_guesses_lead_to_the_right_command() {
+    for (guess, meant) in [
+        ("status", "'znode ensemble status'"),
+        ("health", "'znode ensemble status --strict'"),
+        ("ensemble sessions", "'znode ensemble clients'"),
+        ("-s a:1 delete /a", "'znode rm'"),
+        ("getAcl /a", "'znode acl get'"),
+        ("history /a", "'znoded history'"),
+        ("undo", "'znoded restore'"),
+        ("craete", "'create'"),
+    ] {
+        let ran = run("znode", guess);
+        assert_eq!(ran.code, 2);
+        ran.fails(meant);
+    }
+    assert!(!run("znode", "ensemble remove").output().contains("znode rm"));
+    for (program, help) in [("znode", "-h"), ("znoded", "backup --help"), ("znoded", "restore -h")]
+    {
+        assert!(run(program, help).ok().contains("undo"), "{program} {help}");
     }
 }

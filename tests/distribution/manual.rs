@@ -15,12 +15,15 @@ fn help(program: &str, command: &[&str]) -> String {
     Shell::new(Path::new("/")).run(help.args(command).arg("--help")).ok()
 }
 
-/// The names under the heading `Commands:`.
-fn commands(help: &str) -> impl Iterator<Item = &str> {
-    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let listed = listed.take_while(|line| !line.is_empty());
+/// The names under the headings that begin with `Commands`.
+pub(crate) fn commands(help: &str) -> impl Iterator<Item = &str> {
+    let listed = help.split("\n\n").filter(|it| lists_commands(it)).flat_map(str::lines);
     let named = listed.filter(|line| line.starts_with("  ") && !line.starts_with("   "));
     named.filter_map(|line| line.split_whitespace().next()).filter(|name| *name != "help")
+}
+
+fn lists_commands(paragraph: &str) -> bool {
+    paragraph.starts_with("Commands:") || paragraph.starts_with("Commands for ")
 }
 
 /// Options that the head of the page describes for all commands.
@@ -63,9 +66,7 @@ fn without_repetitions(help: &str) -> String {
         if let Some(examples) = paragraph.strip_prefix("Examples:\n") {
             is_example = true;
             kept.extend(examples.lines().next().map(|first| format!("Example:\n{first}")));
-        } else if !is_example
-            && !matches!(paragraph, "" | "Options:")
-            && !paragraph.starts_with("Commands:")
+        } else if !is_example && !matches!(paragraph, "" | "Options:") && !lists_commands(paragraph)
         {
             kept.push(paragraph.to_string());
         }

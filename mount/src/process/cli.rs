@@ -12,6 +12,7 @@ use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, FromArgMatches, Parser};
 use znodefs::client::ConnectString;
 use znodefs::connection::ClientConfig;
+use znodefs::program::help;
 use znodefs::program::packaging::{self, Manual};
 
 use options::Accounts;
@@ -138,7 +139,7 @@ struct MountArguments {
     #[arg(short, long, help_heading = "Running")]
     foreground: bool,
 
-    /// Mount options, see below; can be repeated
+    /// Mount options, such as ro or allow_other; --help lists them (repeatable)
     #[arg(short, long = "options", value_name = "OPTS", help_heading = "Running")]
     options: Vec<String>,
 
@@ -307,8 +308,9 @@ fn read_arguments<A: CommandFactory + FromArgMatches>(
     program: &str,
     arguments: Vec<OsString>,
 ) -> Result<A, EarlyExit> {
+    let command = help::fitted(A::command(), &arguments);
     let arguments = arguments.into_iter().skip(1);
-    let matches = A::command().no_binary_name(true).try_get_matches_from(arguments);
+    let matches = command.no_binary_name(true).try_get_matches_from(arguments);
     matches.and_then(|matches| A::from_arg_matches(&matches)).map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => EarlyExit::Answer(error.to_string()),
         _ => {

@@ -17,7 +17,7 @@ use znodefs::program::log;
 use znodefs_core::tree::DataTree;
 
 use super::credentials::CredentialArguments;
-use super::data_dir::location::{Location, open_parent};
+use super::data_dir::location::{Location, open_parent, require_content};
 use super::data_dir::moment::Moment;
 use super::data_dir::plan::{RepairAction, RepairPlan, plan};
 use super::data_dir::standing::{Standing, has_peers};
@@ -34,8 +34,21 @@ const ATTEMPTS: usize = 5;
 /// How far the clock of the user or of the leader may be ahead.
 const CLOCK_DIFFERENCE_MS: i64 = 60_000;
 
+/// The end of the help of `backup` and `restore`.
+pub(super) const UNDO_HELP: &str = "\
+To undo a mistake below /app:
+  znoded history /var/lib/znodefs /app                      find the last good change
+  znoded backup /var/lib/znodefs before.znodefs --to ZXID   save the tree as it was then
+  znoded restore before.znodefs --path /app                 add --replace to reset values too";
+
 /// Arguments of `znoded backup`.
 #[derive(Debug, Args)]
+#[command(after_help = format!("\
+Examples:
+  znoded backup /var/lib/znodefs today.znodefs              the present tree
+  znoded backup /var/lib/znodefs before.znodefs --to 10m    that of ten minutes ago, for an undo
+
+{UNDO_HELP}"))]
 pub(crate) struct BackupArguments {
     /// The dataDir or zoo.cfg of a replica, running or not, or the admin server of a running one as
     /// http://HOST:PORT
@@ -305,7 +318,8 @@ fn publish(complete: &Path, file: &Path) -> io::Result<()> {
 /// Reads a whole backup.
 pub(super) fn load(file: &Path) -> Result<(SnapshotInfo, DataTree), ToolError> {
     let (disk, name) = open_parent(file);
-    load_snapshot(&disk, &name, None)
+    require_content(file)
+        .and_then(|()| load_snapshot(&disk, &name, None).map_err(|error| error.to_string()))
         .map_err(|error| ToolError::Failed(format!("{error}; use another backup")))
 }
 

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use clap::Args;
 use znodefs::Zxid;
 use znodefs::calendar::format_time;
-use znodefs::program::log;
+use znodefs::program::{log, mounted};
 use znodefs_core::txn::Txn;
 
 use super::data_dir::location::Location;
@@ -71,10 +71,23 @@ pub(crate) fn run(arguments: &HistoryArguments) -> Result<(), ToolError> {
         }
     }
     if is_empty {
-        let (path, since) = (&arguments.path, format_time(timeline.oldest()?.1));
-        log::message(format_args!(
-            "znoded: no change of {path} since the history began at {since}"
-        ));
+        explain_empty(&timeline, &arguments.path)?;
+    }
+    Ok(())
+}
+
+/// Says whether a znode without changes exists at all.
+fn explain_empty(timeline: &Timeline, path: &str) -> Result<(), ToolError> {
+    let since = format!("since the history began at {}", format_time(timeline.oldest()?.1));
+    let span = &timeline.spans[0];
+    let tree = span.newest().and_then(|(zxid, _)| span.rebuild(zxid));
+    if tree.is_ok_and(|tree| tree.node(path).is_none()) {
+        log::message(format_args!("znoded: {path}: no such znode is known {since}"));
+        for hint in mounted::hints(&[path.into()]) {
+            log::message(format_args!("znoded: {hint}"));
+        }
+    } else {
+        log::message(format_args!("znoded: no change of {path} {since}"));
     }
     Ok(())
 }
@@ -106,7 +119,7 @@ fn collect(
         last = txn.zxid;
         if is_shown {
             for step in change::steps(&txn) {
-                if let Some(change) = change::describe(&step, tree.as_ref(), is_wanted) {
+                if let Some(change) = change::describe(&txn, &step, tree.as_ref(), is_wanted) {
                     changes.push(change)?;
                 }
                 // An earlier step of a multi may have changed the same znode.

@@ -138,6 +138,10 @@ fn file_type(path: &Path) -> Result<FileType, ToolError> {
         // Damaged magic numbers: use the names.
         _ if name.starts_with("log.") => FileType::Log,
         _ if name.starts_with("snapshot.") => FileType::Snapshot,
+        start @ [_, ..] if b"ZNODSNAP".starts_with(start) || start == [0; 8] => {
+            let reason = "the file is truncated, or begins with zeros";
+            return Err(ToolError::Usage(format!("{}: {reason}", path.display())));
+        }
         _ => FileType::Other,
     })
 }

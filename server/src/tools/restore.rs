@@ -17,7 +17,7 @@ use clap::Args;
 use znodefs::connection::ConnectionArguments;
 use znodefs_core::tree::DataTree;
 
-use super::backup::{ensemble_of, load};
+use super::backup::{UNDO_HELP, ensemble_of, load};
 use super::data_dir::location::Location;
 use super::data_dir::origin;
 use super::data_dir::state::{self, NewDirectory};
@@ -40,6 +40,12 @@ use subtree::Subtree;
 #[command(group = clap::ArgGroup::new("checked").args(["subtree", "displace"]))]
 #[command(mut_arg("timeout", |timeout| timeout.default_value("30s")))]
 #[command(mut_arg("connect_timeout", |timeout| timeout.default_value("10s")))]
+#[command(after_help = format!("\
+Examples:
+  znoded restore today.znodefs /var/lib/znodefs             create a new ensemble
+  znoded restore before.znodefs --path /app                 undo deletions in a running one
+
+{UNDO_HELP}"))]
 pub(crate) struct RestoreArguments {
     /// A backup, or a snapshot file
     #[arg(value_name = "FILE")]

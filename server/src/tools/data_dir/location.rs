@@ -55,6 +55,7 @@ impl Location {
         };
         match std::fs::metadata(path) {
             Ok(metadata) if !metadata.is_dir() => {
+                require_content(path).map_err(ToolError::Usage)?;
                 let config = ServerConfig::load(path)
                     .map_err(|error| ToolError::Usage(error.to_string()))?
                     .config;
@@ -118,6 +119,14 @@ impl Location {
             Some(log_dir) => format!("--log-dir {} {data_dir}", log_dir.display()),
             None => data_dir.to_string(),
         }
+    }
+}
+
+/// Fails for an empty file, which a failed `znoded backup DIR - > FILE` leaves behind.
+pub(crate) fn require_content(file: &Path) -> Result<(), String> {
+    match file.metadata().is_ok_and(|found| found.is_file() && found.len() == 0) {
+        true => Err(format!("{}: the file is empty", file.display())),
+        false => Ok(()),
     }
 }
 

@@ -25,6 +25,8 @@ pub(super) struct Change {
     zxid: Zxid,
     time_ms: i64,
     sender: Sender,
+    /// The znode was ephemeral, and its session has expired or was closed.
+    ends_session: bool,
     what: String,
     differences: Vec<String>,
 }
@@ -42,9 +44,10 @@ pub(super) fn steps(txn: &Txn) -> Vec<Txn> {
     bodies.into_iter().map(|body| Txn { body, ..*txn }).collect()
 }
 
-/// Describes one of the [`steps`] if it changes a wanted znode; with the tree before it, also its
-/// differences.
+/// Describes one of the [`steps`] of `txn` if it changes a wanted znode; with the tree before it,
+/// also its differences.
 pub(super) fn describe(
+    txn: &Txn,
     step: &Txn,
     before: Option<&DataTree>,
     is_wanted: impl Fn(&str) -> bool,
@@ -83,6 +86,7 @@ pub(super) fn describe(
         zxid: step.zxid,
         time_ms: step.time_ms,
         sender: Sender { session: step.session_id, xid: step.xid, server: step.origin.server },
+        ends_session: matches!(txn.body, TxnBody::CloseSession { .. }),
         what: format!("{verb} {}{kind}", escape::whole(path)),
         differences,
     })
@@ -98,7 +102,8 @@ impl Change {
     pub(super) fn write(&self, authors: &Authors, out: &mut impl Write) -> io::Result<()> {
         let Change { zxid, what, .. } = self;
         let time = format_time(self.time_ms);
-        writeln!(out, "{time}  {zxid}  {what}  by {}", authors.describe(self.sender))?;
+        let cause = if self.ends_session { "the servers, as its session ended: " } else { "" };
+        writeln!(out, "{time}  {zxid}  {what}  by {cause}{}", authors.describe(self.sender))?;
         self.differences.iter().try_for_each(|line| writeln!(out, "  {line}"))
     }
 }

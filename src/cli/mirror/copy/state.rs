@@ -11,9 +11,9 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat, renameat};
 use nix::sys::stat::{FileStat, Mode, fchmod, fstat, mkdirat};
 use nix::unistd::{UnlinkatFlags, fsync, geteuid, unlinkat};
+use znodefs::program::mounted::is_on_mount;
 
 use super::subtree::{has_type, names_in, open_directory, stat_in};
-use crate::cli::arguments::mounted::is_on_mount;
 
 /// Shell patterns, run-parts and the `include` of most programs skip a name with a leading dot.
 pub const NAME: &str = ".znode-mirror";

@@ -4,8 +4,9 @@
 use std::path::Path;
 
 use procfs_core::process::MountInfo;
-use znodefs::path;
-use znodefs::program::mount_table::unescape;
+
+use super::mount_table::unescape;
+use crate::path;
 
 /// Returns a "did you mean" message for each path that lies below a mountpoint and differs from the
 /// path of its znode.
