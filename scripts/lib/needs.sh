@@ -39,10 +39,10 @@ install_needs() {
     need '^inotify::open_files::redirections::' busybox zsh ksh fish
     need '^locks::mkdir_race::' rust-coreutils
     need '^data_commands::completion::' zsh fish
-    need '^(crash::sync_before_(exit|reply)|host_faults::readiness|mirror::disks|mounting::(system_errors|take_over))::' strace
+    need '^(crash::sync_before_(exit|reply)|host_faults::readiness|mirror::disks|mounting::(system_errors|take_over)|production::operators::messages)::' strace
     need '^(coordination::lock|mounting::units)::' procps
     need '^mounting::(fstab|units)::' systemd
-    need '^(chaos|ensemble::faults::(full_links|known_failures|reachability|steadiness)|mounting::embedded|production::setup)::' iproute2
+    need '^(chaos|ensemble::faults::(full_links|known_failures|reachability|steadiness)|mounting::embedded|production::(operators::warnings|setup))::' iproute2
     need '^(chaos|ensemble::faults::frozen_disk|mirror::disks|mounting::(seal|units))::' e2fsprogs
     need '^(host_faults::machine|production::setup)::' faketime
     need '^(distribution::container|ensemble::(roles|tls)|production::setup)::' openssl

@@ -2,17 +2,21 @@
 //! quorum. If the leader is unreachable, its followers identify it.
 
 pub mod addresses;
+pub mod census;
+mod connections;
+pub mod hosts;
 mod members;
 #[cfg(any(feature = "top", feature = "web"))]
 pub mod rates;
+mod warnings;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use znodefs::client::{Client, format_address};
+use znodefs::Zxid;
+use znodefs::client::format_address;
 use znodefs::tls::ClientTls;
 use znodefs::wire::membership::ServerId;
-use znodefs::{SessionId, Zxid};
 
 use super::connector::{Connector, four_letter_word};
 
@@ -25,7 +29,7 @@ const SERVER_ID: &str = "zk_server_id";
 pub const CONFIG_PATH: &str = "/zookeeper/config";
 
 /// The servers of an ensemble, by address.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct EnsembleStatus {
     pub servers: BTreeMap<String, ServerStatus>,
     /// Why the list of members could not be read although a server serves.
@@ -65,15 +69,23 @@ impl ServerStatus {
         self.get("Mode")
     }
 
-    /// Returns what a serving `znoded` reports about its certificates, network and disk.
-    pub fn warning(&self) -> Option<String> {
-        let parts = ["Certificates", "Network", "Disk"].into_iter();
-        let all: Vec<_> = parts.filter_map(|part| self.values.get(part).cloned()).collect();
-        (!all.is_empty()).then(|| all.join("; "))
+    /// Returns whether it does not answer, as opposed to a server that waits for a quorum.
+    pub fn is_missing(&self) -> bool {
+        self.trouble.as_ref().is_some_and(|trouble| !trouble.contains("serving"))
+    }
+
+    /// Returns the release of `znoded` or of Apache ZooKeeper.
+    pub fn version(&self) -> Option<&str> {
+        let version = self.values.get("Zookeeper version")?.split([',', ' ']).next()?;
+        version.split_once("-znodefs-").map(|(_, own)| own).or(version.split('-').next())
     }
 
     pub fn zxid(&self) -> Option<Zxid> {
-        let digits = self.values.get("Zxid")?.strip_prefix("0x")?;
+        self.zxid_in("Zxid")
+    }
+
+    fn zxid_in(&self, key: &str) -> Option<Zxid> {
+        let digits = self.values.get(key)?.strip_prefix("0x")?;
         i64::from_str_radix(digits, 16).ok().map(Zxid)
     }
 }
@@ -223,40 +235,6 @@ fn not_serving(answer: &str) -> String {
         Some((_, reason)) => format!("not serving: {}", reason.trim().replace('\n', "; ")),
         None => answer.trim().to_string(),
     }
-}
-
-/// Returns the address from which each session is connected, as far as the given servers and the
-/// members of their ensemble answer `cons`. The client must have no chroot.
-pub async fn client_addresses(
-    connector: &Connector<'_>,
-    client: &Client,
-) -> HashMap<SessionId, String> {
-    let given = connector.servers.servers.iter().map(|(host, port)| format_address(host, *port));
-    let mut servers: BTreeSet<String> = given.collect();
-    let members = members::read(client).await.unwrap_or_default();
-    for member in &members {
-        servers.extend(addresses::candidates(connector, member, &members).await);
-    }
-    let mut asking = tokio::task::JoinSet::new();
-    for server in servers {
-        let tls = connector.tls.cloned();
-        asking.spawn(async move { four_letter_word(&server, "cons", tls.as_ref()).await });
-    }
-    let answers = asking.join_all().await;
-    answers
-        .iter()
-        .flatten()
-        .flat_map(|answer| answer.lines().filter_map(parse_connection))
-        .collect()
-}
-
-/// Parses a line of `cons`, such as ` /10.0.0.1:4711[1](queued=0,sid=0x1f,lop=PING)`.
-fn parse_connection(line: &str) -> Option<(SessionId, String)> {
-    let (peer, fields) = line.split_once('(')?;
-    let (host, _) = peer.split_once('/')?.1.rsplit_once(':')?;
-    let session = fields.split([',', ')']).find_map(|field| field.strip_prefix("sid=0x"))?;
-    let session = SessionId(u64::from_str_radix(session, 16).ok()? as i64);
-    Some((session, host.trim_matches(['[', ']']).into()))
 }
 
 #[cfg(test)]

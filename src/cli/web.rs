@@ -2,13 +2,15 @@
 //!
 //! [`listener`] speaks HTTP and serves the files in `page/`, [`guard`] decides who may ask, and
 //! [`api`] lists the calls. [`reads`] and [`changes`] answer those about znodes; [`session`],
-//! [`ensemble`] and [`locks`] keep state up to date in the background. All of it runs in one task.
+//! [`ensemble`], [`clients`] and [`locks`] keep state up to date in the background. All of it runs in
+//! one task.
 //!
 //! The page asks for the servers' last zxid several times a second, and reads again what it shows
 //! when that has changed. So it also sees changes of ACLs, which trigger no watch.
 
 mod api;
 mod changes;
+mod clients;
 mod ensemble;
 mod guard;
 mod listener;
@@ -30,6 +32,7 @@ pub struct Console<'a> {
     session: session::Session,
     listings: listing::Listings,
     ensemble: ensemble::Monitor,
+    clients: clients::Tracker,
     locks: locks::Tracker,
 }
 
@@ -41,6 +44,7 @@ impl<'a> Console<'a> {
             session: session::Session::default(),
             listings: listing::Listings::default(),
             ensemble: ensemble::Monitor::default(),
+            clients: clients::Tracker::default(),
             locks: locks::Tracker::default(),
         }
     }
@@ -50,6 +54,7 @@ impl<'a> Console<'a> {
         tokio::select! {
             failure = self.session.keep(&self.connector) => failure,
             never = self.ensemble.run(&self.connector, &self.session) => match never {},
+            Err(failure) = self.clients.run(&self.connector, &self.ensemble) => failure,
             never = self.locks.run(&self.connector) => match never {},
             never = listener.serve(self) => match never {},
         }

@@ -68,6 +68,7 @@ const STEPS: &[(&str, &str, &str)] = &[
     ),
     ("reader", "znode config --connect", ",127.0.0.13:"),
     ("reader", "znode ensemble mounts", "MOUNTPOINT"),
+    ("admin", "znode lock /lock znode ensemble clients", "\nadmin "),
     ("admin", "znode ensemble verify", "127.0.0.13:"),
     ("admin", "znode ensemble add prod web9; znode ensemble hosts prod", "web9"),
     ("admin", "znode ensemble renew prod web9", "renewed"),

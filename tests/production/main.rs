@@ -9,6 +9,7 @@ mod fleet;
 mod full_tree;
 mod key_exchange;
 mod members;
+mod operators;
 mod rules;
 mod setup;
 mod take_over;

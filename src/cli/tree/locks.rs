@@ -2,6 +2,7 @@
 //! `znode lock`, `znode elect`, kazoo and Curator, and the znodes that mounts create as locks.
 
 pub mod area;
+pub mod breaking;
 
 use std::collections::BTreeMap;
 
@@ -13,12 +14,12 @@ use znodefs::recipe::contender::Contender;
 use znodefs::recipe::lock_directory::HOLDER;
 pub use znodefs::recipe::place;
 use znodefs::wire::role::rule::LOCKS_PATH;
-use znodefs::{ErrorCode, SessionId, Stat, metadata, path};
+use znodefs::{ErrorCode, SessionId, Stat, Zxid, metadata, path};
 
 use super::walk::TreeWalk;
 use super::{if_exists, is_reserved, pipeline};
 use crate::cli::connector::Connector;
-use crate::cli::ensemble_status::client_addresses;
+use crate::cli::ensemble_status::hosts;
 
 /// What precedes the counter in the names of Curator's contenders, which begin with `_c_`.
 const CURATOR_MARKERS: [(&str, LockMode); 5] = [
@@ -53,6 +54,11 @@ pub struct Claim {
     pub session: SessionId,
     /// What the client says about itself, usually `HOST:PID:PROGRAM`.
     pub owner: Option<String>,
+    /// Where its session is connected from. Only a superuser learns that.
+    pub host: Option<String>,
+    /// The znode that stands for the claim, and the transaction that created it.
+    znode: String,
+    czxid: Zxid,
 }
 
 #[derive(Default)]
@@ -71,6 +77,7 @@ pub async fn find(client: &Client, top: &str) -> Result<Locks, (String, Error)> 
     let below = below.only(|path| path != LOCKS_PATH && !is_reserved(client, top, path));
     let is_wanted = |queue: &str| file_of(queue).is_none_or(|file| path::is_within(&file, top));
     let files = TreeWalk::with_depth(client, LOCKS_PATH, 2).only(is_wanted);
+    let mut missing = None;
     for (mut walk, is_optional) in [(below, false), (files, true)] {
         loop {
             match walk.next().await {
@@ -82,13 +89,16 @@ pub async fn find(client: &Client, top: &str) -> Result<Locks, (String, Error)> 
                 Err((path, error)) => match error.code() {
                     Some(ErrorCode::NoAuth) => locks.unreadable.push(path),
                     Some(ErrorCode::NoNode) if is_optional => {}
+                    Some(ErrorCode::NoNode) => missing = Some((path, error)),
                     _ => return Err((path, error)),
                 },
             }
         }
     }
+
     locks.claims = read_claims(client, candidates).await?;
-    Ok(locks)
+    // The lock of a file outlasts the file.
+    missing.filter(|_| locks.claims.is_empty()).map_or(Ok(locks), Err)
 }
 
 /// Returns whether a znode may hold a lock or wait for one. Only its data and ACL tell for sure.
@@ -156,7 +166,7 @@ pub async fn read_claims(
         } else if data.is_none() || owners.contains_key(&path) {
             let kind = if data.is_none() { LockKind::Directory } else { LockKind::Exclusive };
             let owner = owners.remove(&path).flatten();
-            claims.push(Claim { owner, ..Claim::holder(lock_of(&path).into(), kind, &stat) });
+            claims.push(Claim { owner, ..Claim::holder(lock_of(&path), &path, kind, &stat) });
         }
         Ok(())
     })
@@ -199,13 +209,26 @@ pub struct ClaimRow<'a> {
     pub since: i64,
     pub session: String,
     pub owner: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<&'a str>,
+}
+
+/// Gives claims their host, which is also the owner of those that name none. The client must be a
+/// superuser without a chroot.
+pub async fn add_hosts(claims: &mut [Claim], connector: &Connector<'_>, client: &Client) {
+    let sessions = claims.iter().map(|claim| claim.session).collect();
+    let names = hosts::names(connector, client, sessions).await;
+    for claim in claims {
+        claim.host = names.get(&claim.session).cloned();
+        claim.owner = claim.owner.take().or_else(|| claim.host.clone());
+    }
 }
 
 /// Gives claims that name no owner the address of their session, if the servers tell it. The client
 /// must have no chroot.
 pub async fn add_owners(claims: &mut [Claim], connector: &Connector<'_>, client: &Client) {
     if claims.iter().any(|claim| claim.owner.is_none()) {
-        let addresses = client_addresses(connector, client).await;
+        let addresses = hosts::addresses(connector, client).await;
         for claim in claims {
             claim.owner = claim.owner.take().or_else(|| addresses.get(&claim.session).cloned());
         }
@@ -227,12 +250,23 @@ impl Claim {
             since: self.since,
             session: self.session.to_string(),
             owner: self.owner.as_deref(),
+            host: self.host.as_deref(),
         }
     }
 
-    fn holder(path: String, kind: LockKind, stat: &Stat) -> Claim {
-        let (since, session) = (stat.ctime, stat.ephemeral_owner);
-        Claim { path, kind, mode: LockMode::Exclusive, holds: true, since, session, owner: None }
+    fn holder(path: &str, znode: &str, kind: LockKind, stat: &Stat) -> Claim {
+        Claim {
+            path: path.into(),
+            kind,
+            mode: LockMode::Exclusive,
+            holds: true,
+            since: stat.ctime,
+            session: stat.ephemeral_owner,
+            owner: None,
+            host: None,
+            znode: znode.into(),
+            czxid: stat.czxid,
+        }
     }
 }
 
@@ -242,15 +276,22 @@ fn claims_of(queue: &str, contenders: &BTreeMap<String, (Stat, Option<String>)>)
         Some(file) => (file, LockKind::File),
         None => (queue.into(), LockKind::Queue),
     };
-    let mut ordered: Vec<_> = contenders.keys().filter_map(|name| contender(name)).collect();
-    ordered.sort_by_key(|contender| contender.counter);
-    let readers = ordered.iter().take_while(|contender| contender.mode == LockMode::Shared).count();
+    let (ordered, holders) = in_order(contenders.keys());
     let claim = |(index, contender): (usize, &Contender<'_>)| {
         let (stat, owner) = &contenders[contender.name];
-        let (mode, holds, owner) = (contender.mode, index < readers.max(1), owner.clone());
-        Claim { mode, holds, owner, ..Claim::holder(path.clone(), kind, stat) }
+        let (mode, holds, owner) = (contender.mode, index < holders, owner.clone());
+        let znode = path::join(queue, contender.name);
+        Claim { mode, holds, owner, ..Claim::holder(&path, &znode, kind, stat) }
     };
     ordered.iter().enumerate().map(claim).collect()
+}
+
+/// Returns the contenders among `names` in the order of their queue, and how many hold the lock.
+fn in_order<'a>(names: impl Iterator<Item = &'a String>) -> (Vec<Contender<'a>>, usize) {
+    let mut all: Vec<_> = names.filter_map(|name| contender(name)).collect();
+    all.sort_by_key(|contender| contender.counter);
+    let readers = all.iter().take_while(|contender| contender.mode == LockMode::Shared).count();
+    (all, readers.max(1))
 }
 
 /// Returns the path of the file whose lock has this queue; `None` for other znodes.

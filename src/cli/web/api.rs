@@ -19,6 +19,11 @@ use crate::cli::tree::mounts;
 pub enum Call {
     Status,
     Ensemble,
+    Clients,
+    /// Where a session is connected from.
+    Host {
+        session: String,
+    },
     Locks,
     Mounts,
     Znode {
@@ -69,6 +74,7 @@ impl Call {
         match self {
             Create(_) | Set(_) | Delete(_) | Copy(_) | Acl(_) => true,
             Status | Ensemble | Locks | Mounts | Znode { .. } | Data { .. } | Children(_) => false,
+            Clients | Host { .. } => false,
             Search { .. } | Count { .. } | Impact { .. } | Difference { .. } | Export { .. } => {
                 false
             }
@@ -92,7 +98,9 @@ impl Console<'_> {
         Ok(Answer::Json(match call {
             Call::Status => self.status().await,
             Call::Ensemble => self.ensemble.report(),
-            Call::Locks => self.locks.report(&self.connector)?,
+            Call::Clients => self.clients.busiest(),
+            Call::Host { session } => json!(self.clients.hosts().get(&session)),
+            Call::Locks => self.locks.report(&self.connector, &self.clients.hosts())?,
             Call::Mounts => {
                 let expected = clients_beside(self.connector.options.files.tls_cert.as_deref());
                 let listed = mounts::list(&client()?, expected).await;

@@ -88,6 +88,12 @@ impl Monitor {
         }
     }
 
+    /// Returns the servers of the last sample.
+    pub fn latest(&self) -> Option<EnsembleStatus> {
+        let Latest { ensemble, history, .. } = &*self.latest.borrow();
+        (!history.is_empty()).then(|| ensemble.clone())
+    }
+
     /// Returns what every page shows of the ensemble; null before the first sample.
     pub fn health(&self) -> Value {
         let Latest { ensemble, history, .. } = &*self.latest.borrow();
@@ -98,8 +104,9 @@ impl Monitor {
         let health = json!({
             "quorum": has_quorum(ensemble),
             "servers": ensemble.servers.len(),
-            "missing": with(is_missing),
-            "waiting": with(|server| !is_missing(server) && !is_serving(server)),
+            "missing": with(ServerStatus::is_missing),
+            "waiting": with(|server| !server.is_missing() && !is_serving(server)),
+            "warnings": ensemble.warnings().count(),
         });
         if history.is_empty() { Value::Null } else { health }
     }
@@ -119,9 +126,10 @@ impl Monitor {
                 "connections": number(server, "Connections"),
                 "znodes": number(server, "Node count"),
                 "answeredAfter": server.answered_after.as_secs_f64() * 1e3,
-                "missing": is_missing(server),
+                "missing": server.is_missing(),
                 "trouble": server.trouble,
-                "warning": server.warning(),
+                "warning": ensemble.warning(server),
+                "version": server.version(),
             })
         });
         json!({ "servers": servers.collect::<Value>(), "history": history })
@@ -146,9 +154,4 @@ fn has_quorum(ensemble: &EnsembleStatus) -> bool {
 
 fn is_serving(server: &ServerStatus) -> bool {
     server.trouble.is_none() && server.role() != "read-only"
-}
-
-/// Returns whether a server does not answer, as opposed to one that waits for a quorum.
-fn is_missing(server: &ServerStatus) -> bool {
-    server.trouble.as_ref().is_some_and(|trouble| !trouble.contains("serving"))
 }

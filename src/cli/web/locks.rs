@@ -14,10 +14,11 @@ use znodefs::client::{Client, Error, Operations};
 use znodefs::wire::role::rule::LOCKS_PATH;
 use znodefs::{ErrorCode, path};
 
+use super::clients::Hosts;
 use super::problem::Problem;
 use crate::cli::connector::{Connector, without_chroot};
 use crate::cli::failure::Failure;
-use crate::cli::tree::locks::{self, Claim};
+use crate::cli::tree::locks::{self, Claim, ClaimRow};
 use crate::cli::tree::{is_reserved, pipeline};
 use crate::cli::watch::change_stream::{ChangeStream, StreamItem};
 use crate::cli::watch::watched_tree::{ChangeKind, TreeChange};
@@ -40,7 +41,7 @@ pub struct Tracker {
 
 impl Tracker {
     /// Returns the claims; null until the tree has been searched.
-    pub fn report(&self, connector: &Connector<'_>) -> Result<Value, Problem> {
+    pub fn report(&self, connector: &Connector<'_>, hosts: &Hosts) -> Result<Value, Problem> {
         self.asked.notify_one();
         let claims = self.claims.borrow();
         if claims.is_empty() || claims.values().any(Option::is_none) {
@@ -49,7 +50,10 @@ impl Tracker {
         let top = connector.path_from_root("/");
         let claims = claims.values().flatten().flatten();
         let own = claims.filter(|claim| path::is_within(&claim.path, &top));
-        Ok(own.map(|claim| json!(claim.row(connector))).collect())
+        let rows = own.map(|claim| claim.row(connector));
+        let rows =
+            rows.map(|row| ClaimRow { host: hosts.get(&row.session).map(String::as_str), ..row });
+        Ok(rows.map(|row| json!(row)).collect())
     }
 
     pub async fn run(&self, connector: &Connector<'_>) -> Infallible {

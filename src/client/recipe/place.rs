@@ -40,7 +40,7 @@ pub enum Usage {
 pub struct Found {
     pub acl: Vec<Acl>,
     pub stat: Stat,
-    is_null: bool,
+    pub is_null: bool,
 }
 
 impl Found {

@@ -278,6 +278,24 @@ def large_directory(context):
     shows(page, ".pager", "1–10 of 10")
 
 
+def operator(context: BrowserContext) -> None:
+    kazoo, page = client(), tab(context, "#/ensemble")
+    kazoo.create("/large", bytes(900_000))
+    shows(page, "main", "of maxTreeBytes")
+    shows(page, "#health", "3 warnings")
+    expect(page.locator("table")).to_contain_text([os.environ["CARGO_PKG_VERSION"], "admin127.0.0."])
+
+    held = [kazoo.create(f"/job{n:02}/a__lock__", ephemeral=True, sequence=True, makepath=True) for n in range(12)]
+    page.goto(BASE + "#/locks")
+    last = page.locator("tr", has_text="/job11")
+    expect(last).to_contain_text("holdsadmin")
+    expect(last).to_be_in_viewport()
+
+    page.goto(BASE + "#/tree" + held[0])
+    shows(page, "main", "Hostadmin")
+    shows(page, "main", "UTC, in transaction 0x")
+
+
 def no_quorum(context):
     page = tab(context, "#/ensemble")
     shows(page, "#banner", f"No quorum. Missing: {', '.join(sorted(SERVERS.split(',')[1:]))}.")
@@ -292,7 +310,7 @@ with sync_playwright() as playwright:
         args=["--disable-gpu", "--disable-quic"],
     )
     for scenario in SCENARIOS:
-        with browser.new_context() as context:
+        with browser.new_context(timezone_id="UTC") as context:
             context.set_default_timeout(PATIENCE)
             globals()[scenario](context)
         assert not errors, (scenario, errors)

@@ -3,6 +3,7 @@
 
 mod add;
 mod administrator;
+mod clients;
 mod hosts;
 mod init;
 mod join;
@@ -30,6 +31,7 @@ Examples:
   znode ensemble status                                 show the ensemble of ZNODE_SERVERS
   znode -s zk1:2181 ensemble status                     show the ensemble of zk1
   znode ensemble status --all >/dev/null || page-me     alert if a server is down
+  znode ensemble clients | head                         show the busiest clients
   znode ensemble status --json | jq -r .leader          print the leader's address
   znode --credentials super ensemble transfer-leader    let another server lead
   znode --credentials super ensemble verify             check that all servers have the same tree")]
@@ -48,6 +50,7 @@ enum EnsembleSubcommand {
     Rebuild(rebuild::RebuildCommand),
     Hosts(hosts::HostsCommand),
     Mounts(mounts::MountsCommand),
+    Clients(clients::ClientsCommand),
     Status(StatusCommand),
     TransferLeader(transfer_leader::TransferLeaderCommand),
     Verify(verify::VerifyCommand),
@@ -61,16 +64,17 @@ Queries the servers of --servers and, if one of them is serving, all members lis
 --servers. Each member has one row; one whose address is unknown is listed as server.N.
 
 Columns: address, ID, role, last transaction applied, transactions behind the leader, sessions,
-connections. A '-' means unknown. The number of sessions requires mntr in the server's
-4lw.commands.whitelist. A row ends with a warning if a certificate of the server is invalid or
-expires within 14 days.
+connections, version. A '-' means unknown. The number of sessions requires mntr in the server's
+4lw.commands.whitelist. A row ends with the server's warnings: about certificates, unreachable
+voters, its disk or deleted files, a tree above 80% of maxTreeBytes, a minute of lag or of queued
+requests, rejected clients, and frequent elections.
 
 With --json, prints one object. leader is an address or null. servers is a list of objects with
-address, id, role, zxid, lag, sessions, connections and trouble, the reason why the server is not
-serving, and with warning if there is one. Unknown values are null.
+address, id, role, zxid, lag, sessions, connections, version and trouble, the reason why the server
+is not serving, and with warning if there is one. Unknown values are null.
 
-Exit status: 0 if the ensemble has a leader or the server is standalone, and with --all if every
-server is serving too; 1 otherwise.")]
+Exit status: 0 if the ensemble has a leader or the server is standalone, with --all if every
+server is serving too, and with --strict if none has a warning either; 1 otherwise.")]
 pub struct StatusCommand {
     /// Print JSON
     #[arg(long)]
@@ -78,6 +82,9 @@ pub struct StatusCommand {
     /// Fail unless all servers are serving
     #[arg(long)]
     all: bool,
+    /// Like --all, but also fail on any warning; use it before you stop a server
+    #[arg(long)]
+    strict: bool,
 }
 
 impl EnsembleCommand {
@@ -91,6 +98,7 @@ impl EnsembleCommand {
             EnsembleSubcommand::Rebuild(command) => command.run(given).await,
             EnsembleSubcommand::Hosts(command) => command.run(),
             EnsembleSubcommand::Mounts(command) => command.run(given).await,
+            EnsembleSubcommand::Clients(command) => command.run(&given.load()?.connector()).await,
             EnsembleSubcommand::Status(options) => {
                 status(&given.load()?.connector(), &options).await
             }
@@ -109,22 +117,33 @@ async fn status(connector: &Connector<'_>, options: &StatusCommand) -> Result<()
         true => print_line(&mut out, json(&ensemble))?,
         false => print_lines(&mut out, &table(&ensemble))?,
     }
+
+    if ensemble.servers.values().all(|server| server.is_missing()) {
+        return Err(Failure::failed(
+            "no leader: no server answers this client (start a majority of the voters, or check the \
+             connection)",
+        ));
+    }
     if ensemble.leader() == LeaderAddress::None {
         return Err(Failure::failed(
             "no leader: the ensemble rejects writes (start a majority of the voters)",
         ));
     }
-    if let Some(reason) = &ensemble.unknown_members {
-        let message = format!(
-            "cannot find the other members (name all in --servers, or connect with TLS): {reason}"
-        );
-        match ensemble.servers.values().collect::<Vec<_>>()[..] {
-            [only] if only.role() == "standalone" => {}
-            [_] if options.all => return Err(Failure::failed(message)),
-            _ => print_message(&message),
+
+    if let Some(message) = ensemble.members_warning() {
+        if options.strict || options.all && ensemble.servers.len() == 1 {
+            return Err(Failure::failed(message));
         }
+        print_message(&message);
     }
-    if options.all { require_all(&ensemble) } else { Ok(()) }
+    if options.all || options.strict {
+        require_all(&ensemble)?;
+    }
+    let warned: Vec<_> = ensemble.warnings().map(|(address, _)| address).collect();
+    if options.strict && !warned.is_empty() {
+        return Err(Failure::failed(format!("servers with warnings: {}", warned.join(", "))));
+    }
+    Ok(())
 }
 
 fn require_all(ensemble: &EnsembleStatus) -> Result<(), Failure> {
@@ -142,12 +161,14 @@ fn require_all(ensemble: &EnsembleStatus) -> Result<(), Failure> {
 fn table(ensemble: &EnsembleStatus) -> String {
     let leader_zxid = ensemble.leader_zxid();
     let width = ensemble.servers.keys().map(String::len).fold(21, usize::max);
-    let mut lines =
-        vec![row(width, ["SERVER", "ID", "ROLE", "ZXID", "LAG", "SESSIONS", "CONNECTIONS"])];
+    let mut lines = vec![row(
+        width,
+        ["SERVER", "ID", "ROLE", "ZXID", "LAG", "SESSIONS", "CONNECTIONS", "VERSION"],
+    )];
     for (address, server) in &ensemble.servers {
         if let Some(trouble) = &server.trouble {
             let id = server.get("zk_server_id");
-            let line = row(width, [address, id, server.role(), "-", "-", "-", "-"]);
+            let line = row(width, [address, id, server.role(), "-", "-", "-", "-", "-"]);
             lines.push(format!("{}  {trouble}", line.trim_end()));
             continue;
         }
@@ -161,9 +182,10 @@ fn table(ensemble: &EnsembleStatus) -> String {
                 &lag(leader_zxid, server.zxid()),
                 server.get("zk_global_sessions"),
                 server.get("Connections"),
+                server.version().unwrap_or("-"),
             ],
         );
-        lines.push(match server.warning() {
+        lines.push(match ensemble.warning(server) {
             Some(warning) => format!("{line}  {warning}"),
             None => line,
         });
@@ -189,6 +211,7 @@ struct ServerJson<'a> {
     trouble: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
+    version: Option<&'a str>,
 }
 
 /// Formats one object on one line.
@@ -208,15 +231,17 @@ fn json(ensemble: &EnsembleStatus) -> String {
         sessions: server.get("zk_global_sessions").parse().ok(),
         connections: server.get("Connections").parse().ok(),
         trouble: server.trouble.as_deref(),
-        warning: server.warning(),
+        warning: ensemble.warning(server),
+        version: server.version(),
     });
     format_json(&EnsembleJson { leader, servers: servers.collect() })
 }
 
-fn row(width: usize, columns: [&str; 7]) -> String {
-    let [address, id, role, zxid, lag, sessions, connections] = columns;
+fn row(width: usize, columns: [&str; 8]) -> String {
+    let [address, id, role, zxid, lag, sessions, connections, version] = columns;
     let line = format!(
-        "{address:<width$} {id:>3}  {role:<10} {zxid:<18} {lag:>6} {sessions:>9} {connections:>12}"
+        "{address:<width$} {id:>3}  {role:<10} {zxid:<18} {lag:>6} {sessions:>9} {connections:>12}  \
+         {version}"
     );
     line.trim_end().to_string()
 }
@@ -237,7 +262,7 @@ mod tests {
         let servers = [("a:1".to_string(), leader), ("b:1".to_string(), down)].into();
         assert_eq!(
             json(&EnsembleStatus { servers, unknown_members: None }),
-            r#"{"leader":"a:1","servers":[{"address":"a:1","id":2,"role":"leader","zxid":"0x100000009","lag":0,"sessions":null,"connections":null,"trouble":null},{"address":"b:1","id":null,"role":null,"zxid":null,"lag":null,"sessions":null,"connections":null,"trouble":"\"refused\""}]}"#
+            r#"{"leader":"a:1","servers":[{"address":"a:1","id":2,"role":"leader","zxid":"0x100000009","lag":0,"sessions":null,"connections":null,"trouble":null,"version":null},{"address":"b:1","id":null,"role":null,"zxid":null,"lag":null,"sessions":null,"connections":null,"trouble":"\"refused\"","version":null}]}"#
         );
         assert_eq!(json(&EnsembleStatus::default()), r#"{"leader":null,"servers":[]}"#);
     }

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use crate::cli::arguments::parse_duration;
 
-/// Show servers, load and the most changed znodes, live
+/// Show servers, load, the busiest clients and the most changed znodes, live
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Columns: address, ID, role, transactions behind the leader, requests per second, requests not yet
-answered, time to answer a status query, sessions, connections.
+answered, time to answer a status query, sessions, connections, version. The warnings are those of
+znode ensemble status, and the clients those of znode ensemble clients.
 
 Changes are counted through a watch on the whole tree, which causes one event for each change. It
 requires ZooKeeper 3.6 or newer, and shows only znodes that --credentials may read.

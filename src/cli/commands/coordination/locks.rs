@@ -1,22 +1,25 @@
 //! `znode locks`: prints who holds each lock and who waits.
 
-use std::io::{BufWriter, Write};
+use std::io::{self, BufWriter, Write};
 
 use znodefs::calendar::format_time;
+use znodefs::client::Client;
 
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;
+use crate::cli::ensemble_status::hosts;
 use crate::cli::failure::Failure;
 use crate::cli::output::{format_json, print_line, print_table};
-use crate::cli::tree::locks::{self, ClaimRow};
+use crate::cli::tree::locks::{self, Claim, ClaimRow, breaking};
 
-/// Show who holds each lock and who waits
+/// Show who holds each lock and who waits, or break a lock
 ///
 /// Lists the locks at and below PATH, each queue in its order.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   znode locks
+  znode locks --break /run/backup
   znode locks --json /app | jq -r 'select(.state == \"holds\") | .owner'
   znode locks --create-area /run
 
@@ -27,22 +30,30 @@ Columns:
             mkdir: an ephemeral directory, as from mkdir NAME@eph or mkdir in a lock area; its
                    waiters are unknown
             file:  the same for a file that was created exclusively, or a symbolic link
-  STATE     holds or waits
+  STATE     holds or waits; broken after --break
   SINCE     when the client asked for the lock
-  OWNER     usually HOST:PID:PROGRAM. If the client has stored none, the address of its session,
-            if the servers have cons in 4lw.commands.whitelist; otherwise -")]
+  OWNER     usually HOST:PID:PROGRAM. If the client has stored none, its HOST, or its address if
+            the servers have cons in 4lw.commands.whitelist; otherwise -
+  HOST      only for superusers: the name in the session's certificate, or else its address
+
+--break fails if it ends no holder. Of a lock with --limit, it ends the oldest one. kazoo and Curator
+do not notice that their lock is broken, so stop such a holder first.")]
 pub struct LocksCommand {
     /// Top of the subtree to search
     #[arg(value_parser = parse_path, default_value = "/")]
     path: String,
     /// Print one JSON object per line, with path, kind, mode, state, since (milliseconds since
-    /// 1970), session and owner
+    /// 1970), session and owner, and host if it is known
     #[arg(long)]
     json: bool,
     /// Instead of listing, make PATH a lock area: a directory in which mkdir, noclobber and ln -s on
     /// a mount take locks that end with their host. Creates PATH if it is missing
     #[arg(long, requires = "path", conflicts_with = "json")]
     create_area: bool,
+    /// Take exactly the lock PATH from its present holders, and print them. A locked file and the
+    /// waiters stay
+    #[arg(long = "break", requires = "path", conflicts_with = "create_area")]
+    breaks: bool,
 }
 
 impl LocksCommand {
@@ -53,28 +64,79 @@ impl LocksCommand {
                 .with_root_session(async |it| locks::area::create(it, &top).await)
                 .await;
         }
+
         let found = connector.with_root_session(async |client| {
-            let found = locks::find(client, &top).await;
-            let mut found =
-                found.map_err(|(path, error)| Failure::operation(&path, error, |_| None))?;
-            locks::add_owners(&mut found.claims, connector, client).await;
-            Ok(found)
+            let are_named = hosts::are_named(client);
+            let (mut claims, outcome) = match self.breaks {
+                true => self.break_lock(client, &top).await?,
+                false => list(client, &top).await?,
+            };
+            if are_named.await && !claims.is_empty() {
+                locks::add_hosts(&mut claims, connector, client).await;
+            }
+            locks::add_owners(&mut claims, connector, client).await;
+            Ok((claims, outcome))
         });
-        let found = found.await?;
-        let mut rows = found.claims.iter().map(|claim| claim.row(connector));
-        let mut out = BufWriter::new(std::io::stdout());
+        let (claims, outcome) = found.await?;
+
+        self.print(&claims, connector)?;
+        outcome
+    }
+
+    async fn break_lock(&self, client: &Client, lock: &str) -> Result<Claims, Failure> {
+        let failed = |error| Failure::operation(&self.path, error, |_| None);
+        let holders = breaking::holders(client, lock).await.map_err(failed)?;
+        let reason = match holders.is_empty() {
+            true => {
+                "no lock is held at exactly this path (see 'znode locks'; delete an ephemeral znode \
+                 that no mount has marked as a lock with 'znode rm')"
+            }
+            false => "not broken: its holder has just released it",
+        };
+
+        let mut ended = Vec::new();
+        for holder in holders {
+            match breaking::end(client, &holder).await.map_err(failed) {
+                Ok(has_ended) => ended.extend(has_ended.then_some(holder)),
+                Err(failure) if ended.is_empty() => return Err(failure),
+                Err(failure) => return Ok((ended, Err(failure))),
+            }
+        }
+        match ended.is_empty() {
+            true => Err(Failure::failed(format!("{}: {reason}", self.path))),
+            false => Ok((ended, Ok(()))),
+        }
+    }
+
+    fn print(&self, claims: &[Claim], connector: &Connector<'_>) -> io::Result<()> {
+        let rows = claims.iter().map(|claim| claim.row(connector));
+        let mut rows =
+            rows.map(|row| if self.breaks { ClaimRow { state: "broken", ..row } } else { row });
+        let mut out = BufWriter::new(io::stdout());
+        let headings = ["PATH", "KIND", "MODE", "STATE", "SINCE", "SESSION", "OWNER", "HOST"];
         if self.json {
             rows.try_for_each(|row| print_line(&mut out, format_json(&row)))?;
-        } else {
-            let headings = ["PATH", "KIND", "MODE", "STATE", "SINCE", "SESSION", "OWNER"];
+        } else if claims.iter().any(|claim| claim.host.is_some()) {
             print_table(&mut out, headings, rows.map(cells))?;
+        } else {
+            let [headings @ .., _host] = headings;
+            print_table(&mut out, headings, rows.map(cells).map(|[cells @ .., _host]| cells))?;
         }
-        out.flush()?;
-        Failure::unreadable(&found.unreadable, "not searched for locks")
+        out.flush()
     }
 }
 
-fn cells(row: ClaimRow<'_>) -> [String; 7] {
-    let (since, owner) = (format_time(row.since), row.owner.unwrap_or("-"));
-    [row.path, row.kind, row.mode, row.state, &since, &row.session, owner].map(String::from)
+/// The claims to print, and the failure to report after them.
+type Claims = (Vec<Claim>, Result<(), Failure>);
+
+async fn list(client: &Client, top: &str) -> Result<Claims, Failure> {
+    let found = locks::find(client, top).await;
+    let found = found.map_err(|(path, error)| Failure::operation(&path, error, |_| None))?;
+    Ok((found.claims, Failure::unreadable(&found.unreadable, "not searched for locks")))
+}
+
+fn cells(row: ClaimRow<'_>) -> [String; 8] {
+    let since = format_time(row.since);
+    let [owner, host] = [row.owner, row.host].map(|name| name.unwrap_or("-"));
+    [row.path, row.kind, row.mode, row.state, &since, &row.session, owner, host].map(String::from)
 }

@@ -6,18 +6,24 @@
  * @typedef {{scheme: string, id: string, permissions: string, masked: boolean}} Acl
  * @typedef {{top: string, read: string[], write: string[]}} Rule
  * @typedef {{data: string | null, stat: Stat}} Data
- * @typedef {{quorum: boolean, servers: number, missing: string[], waiting: string[]}} Health
+ * @typedef {{quorum: boolean, servers: number, missing: string[], waiting: string[], warnings: number}} Health
  * @typedef {{servers: string, viewOnly: boolean, zxid: string | null, health: Health | null}} Status
  * @typedef {Record<"requests" | "writes" | "latency" | "sessions" | "connections", number | null>} Sample
  * @typedef {{address: string, id: number | null, role: string | null, leads: boolean, zxid: string | null,
  *   lag: string, requests: number | null, connections: number | null, znodes: number | null,
- *   answeredAfter: number, missing: boolean, trouble: string | null, warning: string | null}} Server
- * @typedef {Record<"path" | "kind" | "mode" | "state" | "session", string> & {since: number, owner: string | null}} Claim
+ *   answeredAfter: number, missing: boolean, trouble: string | null, warning: string | null,
+ *   version: string | null}} Server
+ * @typedef {Record<"requests_per_second" | "watches" | "ephemerals", number | null> &
+ *   {host: string | null, address: string, session: string, replica: string}} Client
+ * @typedef {{busiest: Client[], total: number, notes: string[]}} Clients
+ * @typedef {Record<"path" | "kind" | "mode" | "state" | "session", string> &
+ *   {since: number, owner: string | null, host?: string}} Claim
  * @typedef {Record<"machine" | "mountpoint" | "version", string | null> &
  *   {host: string, problems: string[], mirror_of?: string}} Mount
  * @typedef {{start: number, end: number}} Range
  * @typedef {{
  *   status: Status, ensemble: {servers: Server[], history: Sample[]}, locks: Claim[] | null, mounts: Mount[],
+ *   clients: Clients | null, host: string | null,
  *   znode: {stat: Stat | null, acl: Acl[] | null, mode: number | null, rule: Rule | null}, data: Data,
  *   children: {total: number, matches: number, page: number, pageLength: number,
  *     children: {name: string, stat: Stat | null}[]},

@@ -82,7 +82,7 @@ export const size = (bytes) => bytes < 1024 ? `${bytes} B` : `${number(bytes / 1
 
 /** @param {number} milliseconds */
 export const time = (milliseconds) =>
-  new Date(milliseconds).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
+  new Date(milliseconds).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "long" });
 
 /** @param {string} label */
 export const badge = (label, tone = "") => h("span", `badge ${tone}`, label);

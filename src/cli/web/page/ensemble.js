@@ -1,9 +1,9 @@
-// The page of the ensemble: graphs of its load, and a row for each server.
+// The page of the ensemble: graphs of its load, a row for each server, and the busiest clients.
 
 import { call } from "./api.js";
-import { badge, card, h, number, table, text, update } from "./dom.js";
+import { badge, card, count, h, number, table, text, update } from "./dom.js";
 
-/** @import {Page, Sample, Server} from "./api.js" */
+/** @import {Clients, Page, Sample, Server} from "./api.js" */
 
 /** @param {string} name @param {Record<string, string>} attributes @param {Node[]} children */
 function svg(name, attributes, ...children) {
@@ -39,15 +39,41 @@ function row(server) {
   }
   const role = badge(server.role ?? "unknown", server.leads ? "good" : "");
   const counts = [server.requests, server.connections, server.znodes].map(number);
-  return [...name, role, server.lag, ...counts, `${number(server.answeredAfter)} ms`, text(server.zxid ?? "", "code")];
+  const last = [text(server.zxid ?? "", "code"), text(server.version ?? "–")];
+  return [...name, role, server.lag, ...counts, `${number(server.answeredAfter)} ms`, ...last];
+}
+
+/** @param {Clients} clients */
+function busiestClients({ busiest, total, notes }) {
+  const headings = ["Host", "Address", "Session", "Replica", "Requests/s", "Watches", "Ephemerals"];
+  const rows = busiest.map((client) => [
+    text(client.host ?? "–"),
+    ...[client.address, client.session, client.replica].map((value) => text(value, "code")),
+    ...[client.requests_per_second, client.watches, client.ephemerals].map(number),
+  ]);
+  return [
+    total > 0 && card("Busiest clients", [badge(count(total, "session"))], table(headings, rows)),
+    ...notes.map((note) => h("p", "note", text(note))),
+  ];
 }
 
 /** @returns {Page} */
 export function ensemblePage() {
   const element = h("div", "stack");
-  const headings = ["Server", "ID", "Role", "Lag", "Requests/s", "Connections", "Znodes", "Answers in", "Last zxid"];
+  const headings = [
+    "Server",
+    "ID",
+    "Role",
+    "Lag",
+    "Requests/s",
+    "Connections",
+    "Znodes",
+    "Answers in",
+    "Last zxid",
+    "Version",
+  ];
   async function refresh() {
-    const { servers, history } = await call("ensemble");
+    const [{ servers, history }, clients] = await Promise.all([call("ensemble"), call("clients")]);
     const hasSessions = history.some((sample) => sample.sessions !== null);
     const graphs = [
       graph("Requests", history, "requests", "/s"),
@@ -61,6 +87,7 @@ export function ensemblePage() {
       ...servers.map(({ address, warning }) => warning && h("p", "warn", text(`${address}: ${warning}`))),
       h("div", "graphs", ...graphs),
       card("Servers", [], table(headings, servers.map(row))),
+      ...clients ? busiestClients(clients) : [],
     );
   }
   return { element, refresh };

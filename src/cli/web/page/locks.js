@@ -1,25 +1,24 @@
 // The page of locks: each with its holders and its queue.
 
 import { call, messageOf } from "./api.js";
-import { badge, card, empty, h, link, table, text, time, update } from "./dom.js";
+import { badge, card, count, empty, h, link, table, text, time, update } from "./dom.js";
 
 /** @import {Claim, Page} from "./api.js" */
 
 const KINDS = "This page knows flock, fcntl, lock directories and lock files of mounts; znode lock and znode elect; " +
   "the locks of kazoo; and the locks, leader elections and semaphores of Curator. Other locks are not shown.";
 
-/** @param {Claim[]} claims The claims of one lock. */
-function lock(claims) {
+const HEADINGS = ["Lock", "Kind", "State", "Owner", "Mode", "Since", "Session", "Host"];
+
+/** Returns a row for each claim; the first names the lock. @param {Claim[]} claims The claims of one lock. */
+function rows(claims) {
   let place = 0;
-  const rows = claims.map(({ state, owner, mode, since, session }) => {
+  return claims.map(({ path, kind, state, owner, mode, since, session, host }, index) => {
+    const lock = index ? ["", ""] : [link(path), badge(kind)];
     const shown = state === "holds" ? badge("holds", "good") : badge(`waits #${++place}`, "warn");
-    return [shown, text(owner ?? "unknown"), mode, time(since), text(session, "code")];
+    const client = [text(session, "code"), text(host ?? "–")];
+    return [...lock, shown, text(owner ?? host ?? "unknown"), mode, time(since), ...client];
   });
-  return card(
-    link(claims[0].path),
-    [badge(claims[0].kind)],
-    table(["State", "Owner", "Mode", "Since", "Session"], rows),
-  );
 }
 
 /** @returns {Page} */
@@ -29,7 +28,8 @@ export function locksPage() {
     try {
       const claims = await call("locks");
       const locks = [...Map.groupBy(claims ?? [], ({ kind, path }) => kind + path).values()];
-      update(list, ...locks.map(lock), !locks.length && empty(claims ? "No lock is held." : "Searching the tree…"));
+      if (locks.length) update(list, card(count(locks.length, "lock"), [], table(HEADINGS, locks.flatMap(rows))));
+      else update(list, empty(claims ? "No lock is held." : "Searching the tree…"));
     } catch (error) {
       update(list, empty(messageOf(error)));
     }

@@ -1,7 +1,7 @@
 // Takes the token from the address, shows the page that the address names, and keeps it up to date.
 
 import { call, hasStatus, messageOf, TOKEN_KEY } from "./api.js";
-import { address, badge, decodePart, empty, h, text, update } from "./dom.js";
+import { address, badge, count, decodePart, empty, h, text, update } from "./dom.js";
 import { ensemblePage } from "./ensemble.js";
 import { locksPage } from "./locks.js";
 import { mountsPage } from "./mounts.js";
@@ -29,7 +29,9 @@ function showStatus({ servers, viewOnly, zxid, health }) {
       `${serving} of ${health.servers} serving`,
       !health.quorum ? "bad" : serving < health.servers ? "warn" : "good",
     );
-  update(part("#health"), viewOnly && badge("view only"), state);
+  const warnings = !!health?.warnings &&
+    h("a", { href: "#/ensemble", className: "badge warn" }, count(health.warnings, "warning"));
+  update(part("#health"), viewOnly && badge("view only"), warnings, state);
   part("#health").title = servers;
   document.body.classList.toggle("view-only", viewOnly);
   document.body.classList.toggle("offline", zxid === null);

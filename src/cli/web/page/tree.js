@@ -35,14 +35,15 @@ const ancestry = (path) => path === "/" ? [path] : [...ancestry(parentOf(path)),
 /** @param {string} name @param {string} value */
 const fact = (name, value) => h("div", "fact", text(name), h("span", {}, text(value)));
 
-/** @param {Stat} stat */
-const facts = (stat) => [
+/** @param {Stat} stat @param {string | null} host That of its session. */
+const facts = (stat, host) => [
   fact(
     "Lifetime",
     stat.ephemeralOwner === "0x0" ? "Not tied to a session" : `Ends with session ${stat.ephemeralOwner}`,
   ),
-  fact("Created", `${time(stat.ctime)}, by ${stat.czxid}`),
-  fact("Modified", `${time(stat.mtime)}, by ${stat.mzxid}`),
+  host && fact("Host", host),
+  fact("Created", `${time(stat.ctime)}, in transaction ${stat.czxid}`),
+  fact("Modified", `${time(stat.mtime)}, in transaction ${stat.mzxid}`),
   fact("Data", `${size(stat.dataLength)}, version ${stat.version}`),
   fact("Children", `${number(stat.numChildren)}, version ${stat.cversion}`),
   fact("ACL", `Version ${stat.aversion}`),
@@ -204,11 +205,20 @@ export function treePage(path, wake) {
     h("div", "stack", h("div", "title", crumbs, ...actions), problem, refusal, cards),
   );
 
+  /** @type {number | null} */
+  let mode = null;
+
+  async function showDetails() {
+    const session = stat?.ephemeralOwner ?? "0x0";
+    const host = session === "0x0" ? null : await call("host", { session });
+    update(details, ...fileFacts(nameOf(path), mode), ...stat ? facts(stat, host) : [empty("No access")]);
+  }
+
   async function load() {
     const znode = await call("znode", { path });
-    ({ stat, acl } = znode);
+    ({ stat, acl, mode } = znode);
     editingAcl.disabled = !acl || znode.rule !== null;
-    update(details, ...fileFacts(nameOf(path), znode.mode), ...stat ? facts(stat) : [empty("No access")]);
+    await showDetails();
     update(access, ...znode.rule ? ruleFacts(znode.rule) : acl?.map(grant) ?? [empty("No access")]);
     update(problem);
     const listed = list.load(stat?.numChildren ? path : parentOf(path)).catch(report);
@@ -229,7 +239,9 @@ export function treePage(path, wake) {
   return {
     element,
     async refresh({ zxid }) {
-      if (zxid === null || zxid === seen) return;
+      if (zxid === null) return;
+      // The host of a session becomes known without a transaction.
+      if (zxid === seen) return await showDetails();
       seen = zxid;
       let exists = true;
       await load().catch(async (error) => {

@@ -1,15 +1,16 @@
 //! The screen of `znode top`: computes rates from successive ensemble states, and draws them.
 //! No I/O and no clock; [`top`](super) passes in states and times.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
-use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
+use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table, Wrap};
 
+use crate::cli::ensemble_status::census::{self, ClientList};
 use crate::cli::ensemble_status::rates::RateMeter;
 use crate::cli::ensemble_status::{EnsembleStatus, LeaderAddress, lag};
 use crate::cli::output::printable;
@@ -22,6 +23,10 @@ const DECAY: f64 = 0.7;
 const RATE_MIN: f64 = 0.05;
 /// The number of paths to remember.
 const PATHS_MAX: usize = 1000;
+/// One client is shown for so many lines of the screen.
+const LINES_PER_CLIENT: u16 = 8;
+/// The widths of the servers' columns, if the screen is wide enough.
+const SERVER_WIDTHS: [u16; 10] = [21, 3, 10, 6, 8, 6, 9, 8, 11, 7];
 
 #[derive(Debug, Default)]
 pub struct Dashboard {
@@ -29,6 +34,9 @@ pub struct Dashboard {
     now: Duration,
     title: String,
     servers: Vec<ServerRow>,
+    /// The addresses of the servers with each warning.
+    warnings: BTreeMap<String, Vec<String>>,
+    pub clients: ClientList,
     meter: RateMeter,
     requests: VecDeque<u64>,
     writes: VecDeque<u64>,
@@ -38,7 +46,7 @@ pub struct Dashboard {
 
 #[derive(Debug)]
 struct ServerRow {
-    cells: [String; 9],
+    cells: [String; 10],
     trouble: Option<String>,
     is_leader: bool,
 }
@@ -73,11 +81,18 @@ impl Dashboard {
                     format!("{:.1} ms", server.answered_after.as_secs_f64() * 1e3),
                     server.get("zk_global_sessions").into(),
                     server.get("Connections").into(),
+                    printable(server.version().unwrap_or("-")),
                 ],
                 trouble: server.trouble.as_deref().map(printable),
                 is_leader: leader == Some(address),
             });
         }
+
+        self.warnings.clear();
+        for (address, warning) in ensemble.warnings() {
+            self.warnings.entry(warning).or_default().push(address.into());
+        }
+
         push(&mut self.requests, rates.requests.values().sum());
         push(&mut self.writes, rates.writes);
         self.update_changes(changes, seconds);
@@ -109,14 +124,20 @@ impl Dashboard {
 
     pub fn draw(&self, frame: &mut Frame<'_>) {
         let servers = self.servers.len() as u16 + 2;
-        let [title, graphs, servers, changes, keys] = Layout::vertical([
+        let (warning_text, warnings) = self.warning_text(frame.area().width);
+        let clients_max = usize::from(frame.area().height / LINES_PER_CLIENT);
+        let clients = self.clients.rows.len().min(clients_max) as u16 + 2;
+        let [title, graphs, servers, warnings, clients, changes, keys] = Layout::vertical([
             Constraint::Length(2),
             Constraint::Length(5),
             Constraint::Length(servers),
+            Constraint::Length(warnings),
+            Constraint::Max(clients),
             Constraint::Min(0),
             Constraint::Length(1),
         ])
         .areas(frame.area());
+
         let heading = format!("znode top: {}", self.title);
         frame.render_widget(Paragraph::new(Line::from(heading).style(Modifier::BOLD)), title);
         let [requests, writes] =
@@ -124,13 +145,25 @@ impl Dashboard {
         draw_graph(frame, requests, "requests/s", &self.requests, Color::Cyan);
         draw_graph(frame, writes, "writes/s", &self.writes, Color::Yellow);
         self.draw_servers(frame, servers);
+        frame.render_widget(warning_text, warnings);
+        self.draw_clients(frame, clients);
         self.draw_changes(frame, changes);
         frame.render_widget(Paragraph::new("q: quit").style(Modifier::DIM), keys);
     }
 
     fn draw_servers(&self, frame: &mut Frame<'_>, area: Rect) {
-        let titles =
-            ["SERVER", "ID", "ROLE", "LAG", "REQ/S", "QUEUED", "ANSWER", "SESSIONS", "CONNECTIONS"];
+        let titles = [
+            "SERVER",
+            "ID",
+            "ROLE",
+            "LAG",
+            "REQ/S",
+            "QUEUED",
+            "ANSWER",
+            "SESSIONS",
+            "CONNECTIONS",
+            "VERSION",
+        ];
         let rows = self.servers.iter().map(|server| {
             let style = match (&server.trouble, server.is_leader) {
                 (Some(_), _) => Style::new().fg(Color::Red),
@@ -141,15 +174,44 @@ impl Dashboard {
                 Some(trouble) => Row::new([
                     Cell::new(server.cells[0].as_str()),
                     Cell::new(server.cells[1].as_str()),
-                    Cell::new(trouble.as_str()).column_span(7),
+                    Cell::new(trouble.as_str()).column_span(8),
                 ]),
                 None => Row::new(server.cells.iter().map(|cell| Cell::new(cell.as_str()))),
             }
             .style(style)
         });
-        let widths = [21, 3, 10, 6, 8, 6, 9, 8, 11].map(Constraint::Length);
+
+        let widths = match SERVER_WIDTHS.iter().map(|width| width + 1).sum::<u16>() <= area.width {
+            true => SERVER_WIDTHS.map(Constraint::Length),
+            false => fitted_widths(titles, self.servers.iter().map(|server| &server.cells)),
+        };
         let header = Row::new(titles).style(Modifier::DIM);
         frame.render_widget(Table::new(rows, widths).header(header), area);
+    }
+
+    /// Returns the warnings and their height, with a spare line for each, since words wrap early.
+    fn warning_text(&self, width: u16) -> (Paragraph<'_>, u16) {
+        let lines = self.warnings.iter().map(|(warning, addresses)| {
+            Line::from(printable(&format!("{}: {warning}", addresses.join(", "))))
+        });
+        let lines: Vec<_> = lines.collect();
+        let heights = lines.iter().map(|line| line.width().div_ceil(width.max(1).into()) + 1);
+        let height = u16::try_from(heights.sum::<usize>()).unwrap_or(u16::MAX);
+        (Paragraph::new(lines).style(Color::Yellow).wrap(Wrap { trim: true }), height)
+    }
+
+    fn draw_clients(&self, frame: &mut Frame<'_>, area: Rect) {
+        let [area, note] =
+            Layout::vertical([Constraint::Min(0), Constraint::Length(1)]).areas(area);
+        if let Some(reason) = self.clients.missing.first() {
+            frame.render_widget(Paragraph::new(printable(reason)).style(Modifier::DIM), note);
+        }
+
+        let busiest = self.clients.rows.iter().take(area.height.saturating_sub(1).into());
+        let rows: Vec<_> = busiest.map(|row| row.cells().map(|cell| printable(&cell))).collect();
+        let widths = fitted_widths(census::HEADINGS, rows.iter());
+        let table = Table::new(rows.iter().cloned().map(Row::new), widths);
+        frame.render_widget(table.header(Row::new(census::HEADINGS).style(Modifier::DIM)), area);
     }
 
     fn draw_changes(&self, frame: &mut Frame<'_>, area: Rect) {
@@ -170,6 +232,17 @@ impl Dashboard {
         let widths = [Constraint::Length(9), Constraint::Fill(1)];
         frame.render_widget(Table::new(rows, widths).column_spacing(2).header(header), area);
     }
+}
+
+/// Makes each column as wide as its longest cell, up to the length of an IPv6 address with a port.
+fn fitted_widths<'a, const N: usize>(
+    headings: [&str; N],
+    rows: impl Iterator<Item = &'a [String; N]> + Clone,
+) -> [Constraint; N] {
+    std::array::from_fn(|column| {
+        let lengths = rows.clone().map(|row| row[column].len());
+        Constraint::Length(lengths.fold(headings[column].len(), usize::max).min(47) as u16)
+    })
 }
 
 fn push(history: &mut VecDeque<u64>, value: u64) {

@@ -16,6 +16,7 @@ use super::TopCommand;
 use super::dashboard::Dashboard;
 use crate::cli::connector::{self, Connector, without_chroot};
 use crate::cli::ensemble_status::EnsembleStatus;
+use crate::cli::ensemble_status::census::Census;
 use crate::cli::failure::Failure;
 use crate::cli::supervise::signals::{Signals, die_of};
 
@@ -43,6 +44,7 @@ impl TopCommand {
         let connector = Connector { servers: &servers, ..*connector };
         let mut signals = Signals::catch()?;
         let mut ensemble = EnsembleStatus::default();
+        let mut census = Census::new(&connector)?;
         let changes = ChangeCounts::default();
         let mut watcher = None;
         let mut dashboard = Dashboard::default();
@@ -73,6 +75,7 @@ impl TopCommand {
                     let changed = std::mem::take(&mut *lock_counts(&changes));
                     let changed = watcher.is_some().then_some(changed);
                     dashboard.update(started.elapsed(), &ensemble, changed);
+                    dashboard.clients = census.take(&ensemble).await;
                     screen.draw(|frame| dashboard.draw(frame)).map(drop)
                 }
             };
@@ -82,6 +85,7 @@ impl TopCommand {
             }
         };
         ratatui::restore();
+        census.close().await;
         if let Some(client) = watcher {
             connector::close(&client).await;
         }

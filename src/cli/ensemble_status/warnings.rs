@@ -1,0 +1,78 @@
+//! The warnings that `status`, `top` and the console show. Together with the servers that do not
+//! serve, they cover each alert about replicas in `docs/prometheus/alerts.yml`. No I/O.
+
+use znodefs::program::metrics::tree_warning;
+
+use super::{EnsembleStatus, ServerStatus};
+
+/// The lines of `srvr` in which `znoded` warns.
+const PARTS: [&str; 5] = ["Certificates", "Network", "Disk", "Tree", "Trends"];
+
+impl EnsembleStatus {
+    /// Returns what needs attention on one of the servers, if that is serving.
+    pub fn warning(&self, server: &ServerStatus) -> Option<String> {
+        let reported = PARTS.iter().filter_map(|part| server.values.get(*part).cloned());
+        let derived = [unreported_tree(server), read_only(server), self.long_lag(server)];
+        let all: Vec<_> = reported.chain(derived.into_iter().flatten()).collect();
+        (!all.is_empty()).then(|| all.join("; "))
+    }
+
+    /// Returns each address that has a warning, with that warning.
+    pub fn warnings(&self) -> impl Iterator<Item = (&str, String)> {
+        self.servers.iter().filter_map(|(address, one)| Some((&**address, self.warning(one)?)))
+    }
+
+    /// Returns a warning if the ensemble may have further servers.
+    pub fn members_warning(&self) -> Option<String> {
+        let reason = self.unknown_members.as_ref()?;
+        let is_alone = self.servers.values().map(ServerStatus::role).eq(["standalone"]);
+        let remedy = "name all in --servers, or connect with TLS";
+        (!is_alone).then(|| format!("cannot find the other members ({remedy}): {reason}"))
+    }
+
+    fn long_lag(&self, server: &ServerStatus) -> Option<String> {
+        let earlier = self.servers.values().filter_map(|one| one.zxid_in("zk_zxid_minute_ago"));
+        (server.zxid()? < earlier.max()?).then(|| "lags by more than a minute".into())
+    }
+}
+
+/// Replicas before 0.9 only have the metrics.
+fn unreported_tree(server: &ServerStatus) -> Option<String> {
+    let number = |key| server.get(key).parse().ok();
+    let warning = tree_warning(number("zk_tree_bytes")?, number("zk_max_tree_bytes")?);
+    warning.filter(|_| !server.values.contains_key("Tree"))
+}
+
+fn read_only(server: &ServerStatus) -> Option<String> {
+    let reason = server.values.get("zk_waiting").map_or("it is in no quorum", String::as_str);
+    (server.role() == "read-only").then(|| format!("serves only reads: {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn server(values: &str) -> ServerStatus {
+        let values = values.split(' ').filter_map(|pair| pair.split_once('='));
+        let values = values.map(|(key, value)| (key.into(), value.into())).collect();
+        ServerStatus { values, ..ServerStatus::default() }
+    }
+
+    #[test]
+    fn warnings_are_derived_from_the_metrics() {
+        let servers = [("a:1".into(), server("Zxid=0x9 zk_zxid_minute_ago=0x5"))].into();
+        let ensemble = EnsembleStatus { servers, unknown_members: None };
+        let full = "the tree has 81% of maxTreeBytes: see 'znode ls --sizes'";
+        for (values, warning) in [
+            ("Zxid=0x5", None),
+            ("Zxid=0x4", Some("lags by more than a minute")),
+            ("zk_tree_bytes=81 zk_max_tree_bytes=0", None),
+            ("zk_tree_bytes=80 zk_max_tree_bytes=100", None),
+            ("zk_tree_bytes=81 zk_max_tree_bytes=100", Some(full)),
+            ("zk_tree_bytes=81 zk_max_tree_bytes=100 Tree=once", Some("once")),
+            ("Mode=read-only zk_waiting=why", Some("serves only reads: why")),
+        ] {
+            assert_eq!(ensemble.warning(&server(values)).as_deref(), warning, "{values}");
+        }
+    }
+}
