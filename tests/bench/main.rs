@@ -1,5 +1,6 @@
 //! The benchmarks of `scripts/bench`. The first argument names one, which reads the others.
 
+mod clients;
 mod compare;
 mod elections;
 mod events;
@@ -19,6 +20,7 @@ use anyhow::{Result, bail};
 fn main() -> Result<()> {
     let argument = |number| std::env::args().nth(number).unwrap_or_default();
     match argument(1).as_str() {
+        "clients" => clients::run(),
         "compare" => compare::run(),
         "events" => events::run(),
         "failover" => failover::run(),

@@ -18,9 +18,9 @@ use crate::tls::IDENTITIES;
 const ROUNDS: usize = 3;
 
 /// The sessions that are opened at the same time.
-const AT_ONCE: usize = 64;
+pub const AT_ONCE: usize = 64;
 
-const SETTINGS: &str = "maxClientCnxns=0\nmaxSessionsPerAddress=0\ntickTime=3000\n";
+pub const SETTINGS: &str = "maxClientCnxns=0\nmaxSessionsPerAddress=0\ntickTime=3000\n";
 
 pub fn run() -> Result<()> {
     let count = std::env::args().nth(2).map_or(Ok(10_000), |count| count.parse())?;
@@ -57,7 +57,7 @@ fn rounds<T>(measure: impl AsyncFn() -> Result<T>) -> Result<Vec<T>> {
 }
 
 /// Opens sessions, and returns them with the time that this took.
-async fn open(
+pub async fn open(
     address: &str,
     identities: &[ClientTls],
     count: usize,
