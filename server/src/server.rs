@@ -87,11 +87,7 @@ impl Server {
             Some(settings) => Some(ReloadedUsers::load(settings, environment.random_bytes()?)?),
             None => None,
         };
-        let file = config.data_dir.join(znodefs::wire::role::revocation::FILE_NAME);
-        let revoked = config.authentication.has_roles().then(|| RevokedKeys::load(&file));
-        let revoked = revoked.transpose().map_err(|error| {
-            std::io::Error::new(error.kind(), format!("cannot read {}: {error}", file.display()))
-        })?;
+        let revoked = load_revoked_keys(&config)?;
         let load = |tls| ClientPortTls::load(tls, revoked.clone());
         let client_tls = config.client_tls.as_ref().map(load).transpose()?;
         let secure_socket = bind_secure_port(&config).await?;
@@ -249,6 +245,15 @@ impl Drop for Server {
         }
         self.shared.mailbox.push(CoreEvent::Stop);
     }
+}
+
+/// Returns `None` without `ssl.roles`.
+fn load_revoked_keys(config: &ServerConfig) -> io::Result<Option<RevokedKeys>> {
+    let file = config.data_dir.join(znodefs::wire::role::revocation::FILE_NAME);
+    let revoked = config.authentication.has_roles().then(|| RevokedKeys::load(&file));
+    revoked.transpose().map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot read {}: {error}", file.display()))
+    })
 }
 
 async fn recover(
