@@ -255,7 +255,7 @@ def mounts(context: BrowserContext) -> None:
 
 def ensemble(context):
     page = tab(context, "#/ensemble")
-    shows(page, "table", SERVERS)
+    shows(page, ".card:has(h2:text-is('Servers')) table", SERVERS)
     shows(page, "#health", "1 of 1 serving")
     expect(page.locator(".line[d^=M]")).to_have_count(4)
 
