@@ -129,5 +129,7 @@ fn only_the_holder_that_is_named_loses_the_lock() {
         assert_eq!(output.contains("first"), was_broken, "{output}");
         assert_eq!(output.contains("second"), client.stat(path).is_none(), "{output}");
         assert_eq!(code == 0, output.contains("OWNER"), "{output}");
+        let is_spared = output.contains("just released") || output.contains("no lock is held");
+        assert_eq!(code, i32::from(is_spared), "{output}");
     }
 }
