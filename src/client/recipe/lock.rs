@@ -15,9 +15,9 @@ mod cleanup;
 mod pipelined;
 mod time_limit;
 
-use std::future::Future;
+use std::future::{Future, poll_fn, ready};
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -132,17 +132,22 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
     }
 
     /// Waits in the queue until the lock is held. If `cancelled` resolves first, leaves the queue
-    /// and returns [`LockError::Held`]. If `cancelled` is ready from the start, makes one attempt
-    /// without waiting. Does not retry failed requests.
+    /// and returns [`LockError::Held`]. Does not retry failed requests. Fails if the session ends.
+    /// Dropping the future leaves the queue.
     ///
-    /// If the servers are silent, fails with [`Error::TimedOut`] about a second after `cancelled`,
-    /// but not within the first three seconds. Also fails if the session ends. Dropping the future
-    /// leaves the queue.
+    /// If `cancelled` is ready from the start, makes one attempt, which waits for the servers like
+    /// any request. Otherwise, if they are silent, fails with [`Error::TimedOut`] about a second after
+    /// `cancelled`, but not within the first three seconds.
     pub async fn acquire(
         &self,
         mode: LockMode,
         cancelled: impl Future<Output = ()>,
     ) -> Result<LockTicket, LockError> {
+        let mut cancelled = pin!(cancelled);
+        if poll_fn(|context| Poll::Ready(cancelled.as_mut().poll(context))).await.is_ready() {
+            return self.attempt(mode, ready(())).await;
+        }
+
         let (service, started) = (TimeLimited::new(self.service.clone()), Instant::now());
         let LockQueue { events, path, identifier, limit, is_container, .. } = self.clone();
         let queue = LockQueue { service, events, path, identifier, limit, is_container };
@@ -432,7 +437,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
                 return Ok(());
             }
         }
-        std::future::poll_fn(|context| {
+        poll_fn(|context| {
             // An event fails if the session ends. The next request then reports that.
             let is_ready = |event| Future::poll(Pin::new(event), context).is_ready();
             if events.iter_mut().any(is_ready) { Poll::Ready(()) } else { Poll::Pending }

@@ -1,6 +1,7 @@
 //! `LockQueue` with dropped futures, ended sessions and limits.
 
 use std::future::{pending, ready};
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -62,19 +63,26 @@ async fn every_wait_ends_with_the_session(service: &Service<'_>) {
     assert_eq!(entered, Err(Error::SessionExpired));
 }
 
-async fn a_limit_ends_an_outage_but_not_an_attempt_on_a_distant_link(service: &Service<'_>) {
+async fn a_limit_ends_a_wait_in_an_outage_but_not_an_attempt(service: &Service<'_>) {
     let proxy = Proxy::of(&service.server.address());
     let (client, queue) = queue_at(proxy.address(), "/limit").await;
     // Five round trips, which take longer than silence may.
     proxy.delay(Duration::from_millis(700));
-    queue.acquire(Exclusive, ready(())).await.expect("the lock is free");
+    queue.acquire(Exclusive, sleep(Duration::from_millis(100))).await.expect("the lock is free");
     proxy.delay(Duration::ZERO);
 
     // The client itself would notice the silence after 40 s.
     proxy.fall_silent();
-    let result = soon(queue.acquire(Exclusive, sleep(Duration::from_secs(2)))).await;
+    let mut single = pin!(queue.acquire(Exclusive, ready(())));
+    let result = tokio::select! {
+        biased;
+        result = &mut single => panic!("an attempt without a wait has given up: {result:?}"),
+        result = soon(queue.acquire(Exclusive, sleep(Duration::from_secs(2)))) => result,
+    };
     assert!(matches!(result, Err(LockError::Client(Error::TimedOut { .. }))), "{result:?}");
+
     proxy.speak();
+    assert!(matches!(soon(single).await, Err(LockError::Held { .. })));
     client.sync("/").await.unwrap();
     service.wait_for_children("/limit", 1);
 }
@@ -83,5 +91,5 @@ on_both_servers![
     a_dropped_wait_leaves_the_queue_and_a_dropped_ticket_does_not,
     a_dropped_contender_is_deleted_although_its_reply_is_lost,
     every_wait_ends_with_the_session,
-    a_limit_ends_an_outage_but_not_an_attempt_on_a_distant_link,
+    a_limit_ends_a_wait_in_an_outage_but_not_an_attempt,
 ];
