@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::EventHub;
 use super::changes::Inboxes;
 use super::subtree::absolute;
-use crate::wire::EventType;
-use crate::{Delivery, SessionState};
+use crate::wire::{EventType, WatchedEvent};
+use crate::{Delivery, SessionState, path};
 
 #[derive(Default)]
 pub(crate) struct Dispatcher {
@@ -46,6 +46,9 @@ impl Dispatcher {
         match delivery {
             Delivery::Event(event) => {
                 self.relative.wake(&event.path, event.event_type);
+                if let Some(parent) = changed_parent(event) {
+                    self.relative.events.wake(parent);
+                }
                 let path = absolute(self.chroot.as_deref(), &event.path);
                 self.absolute.wake(&path, event.event_type);
             }
@@ -62,4 +65,11 @@ impl Dispatcher {
         }
         self.inboxes.deliver(delivery);
     }
+}
+
+/// Returns the znode whose children have changed, if no event of its own may follow. Before
+/// ZooKeeper 3.9, whose events have no zxid, a recursive watch replaces the others on its path.
+pub(super) fn changed_parent(event: &WatchedEvent) -> Option<&str> {
+    let is_of_child = matches!(event.event_type, EventType::NodeCreated | EventType::NodeDeleted);
+    path::parent(&event.path).filter(|_| is_of_child && event.zxid.is_none())
 }

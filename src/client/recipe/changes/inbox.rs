@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::time::Instant;
 
+use crate::recipe::dispatcher::changed_parent;
 use crate::request_queue::RequestQueue;
 use crate::wire::{AddWatchMode, EventType, Request, Response, WatchedEvent, WatcherType};
 use crate::{Client, Delivery, ErrorCode, PendingResponse, SessionState, Stat, Zxid, path};
@@ -131,18 +132,14 @@ impl Inbox {
     }
 
     fn select_event(&mut self, event: &WatchedEvent) -> Option<WatchedEvent> {
-        use EventType::{NodeChildrenChanged, NodeCreated, NodeDeleted};
+        use EventType::NodeChildrenChanged;
         let is_of_children = event.event_type == NodeChildrenChanged;
         if self.is_recursive {
             let is_wanted = !is_of_children && path::is_within(&event.path, &self.path);
             return is_wanted.then(|| event.clone());
         }
 
-        // Before ZooKeeper 3.9, whose events have no zxid, a recursive watch of the same path
-        // replaces ours. Only the event of the child then shows that the children have changed.
-        let is_of_child = event.zxid.is_none()
-            && matches!(event.event_type, NodeCreated | NodeDeleted)
-            && path::parent(&event.path) == Some(&self.path);
+        let is_of_child = changed_parent(event) == Some(&self.path);
         let is_repeated =
             std::mem::replace(&mut self.has_reported_child, is_of_child) && is_of_children;
         if is_of_child {
@@ -189,11 +186,10 @@ impl Subscription {
         let id = added.request_id();
         inboxes.insert(id, Inbox { path: path.into(), is_recursive, ..Inbox::default() });
 
-        // The new watch may replace that of another stream or recipe: see `restore_watch`.
+        // The new watch may replace that of another stream: see `restore_watch`.
         if !is_recursive && inboxes.values().any(|inbox| inbox.watches(path, true)) {
             drop(queue.submit(&add_watch(path, true)));
         }
-        client.dispatcher().relative.events.wake(path);
         (Subscription { client: client.clone(), id }, added)
     }
 

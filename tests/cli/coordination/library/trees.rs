@@ -104,6 +104,24 @@ async fn streams_share_a_client_and_catch_up(service: &Service<'_>) {
     expect(&mut leaf, &["Disconnected", "deleted /s/a", "caught up"]).await;
 }
 
+async fn a_leader_is_seen_beside_a_stream_of_its_election(service: &Service<'_>) {
+    let (client, proxy) = connect_through_proxy(service, lasting()).await;
+    client.create_all("/vacant", Acl::open()).await.unwrap();
+    let mut changes = client.watch_subtree("/vacant").await.unwrap();
+    let mut leaders = client.watch_leader("/vacant");
+    expect(&mut changes, &["present /vacant", "ready"]).await;
+    assert_eq!(soon(leaders.next()).await, Some(Ok(None)));
+
+    // The new connection sets the recursive watch last.
+    proxy.cut();
+    expect(&mut changes, &["Disconnected"]).await;
+    proxy.mend();
+    expect(&mut changes, &["caught up"]).await;
+
+    let _guard = connect(service).await.elect("/vacant", "ann").await.unwrap();
+    assert_eq!(soon(leaders.next()).await, Some(Ok(Some("ann".into()))));
+}
+
 async fn a_slow_reader_gets_the_result_instead_of_every_event(service: &Service<'_>) {
     let client = connect(service).await;
     client.create_all("/hot/a/b/cold", Acl::open()).await.unwrap();
@@ -159,6 +177,7 @@ on_both_servers![
     a_registration_whose_reply_is_lost_has_one_znode,
     recipes_end_with_a_session_that_is_not_renewed,
     streams_share_a_client_and_catch_up,
+    a_leader_is_seen_beside_a_stream_of_its_election,
     a_slow_reader_gets_the_result_instead_of_every_event,
     subtrees_are_created_and_deleted_below_a_closed_parent,
 ];
