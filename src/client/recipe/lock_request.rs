@@ -74,7 +74,7 @@ impl LockRequest {
     }
 
     /// Allows this many exclusive holders at once. All contenders must use the same number, so the
-    /// lock of a file refuses it.
+    /// lock of a file refuses it. So does a shared lock, whose holders are not counted.
     #[doc(alias = "semaphore")]
     pub fn with_max_holders(self, holders: usize) -> LockRequest {
         LockRequest { holders, ..self }
@@ -85,6 +85,9 @@ impl LockRequest {
         let reason = match (self.is_file, self.holders) {
             (_, 0) => "invalid number of holders: expected at least 1",
             (true, 2..) => "invalid number of holders: the lock of a file has 1",
+            (_, 2..) if self.mode == LockMode::Shared => {
+                "invalid number of holders: a shared lock has no limit"
+            }
             (false, _) if self.path == "/" => "the root cannot be a lock (choose a path below it)",
             _ => return Ok(()),
         };

@@ -46,6 +46,7 @@ async fn bad_requests_are_refused(service: &Service<'_>) {
         (client.lock_file("relative"), "relative"),
         (client.lock("/none").with_max_holders(0), "at least 1"),
         (client.lock_file("/file").with_max_holders(2), "has 1"),
+        (client.lock("/none").shared().with_max_holders(2), "no limit"),
     ] {
         let error = request.await.unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
