@@ -121,9 +121,15 @@ impl IdentityFiles {
     }
 
     fn identity(&self) -> Identity {
-        let IdentityFiles { credentials, tls_ca, tls_cert, tls_key, tls_password_file } =
-            self.clone();
-        Identity { credentials, tls_ca, tls_cert, tls_key, tls_password_file }
+        let mut identity = Identity::default();
+        IdentityFiles {
+            credentials: identity.credentials,
+            tls_ca: identity.tls_ca,
+            tls_cert: identity.tls_cert,
+            tls_key: identity.tls_key,
+            tls_password_file: identity.tls_password_file,
+        } = self.clone();
+        identity
     }
 
     /// Reads the file of credentials, if there is one.

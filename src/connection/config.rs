@@ -12,17 +12,18 @@ use crate::client::config_file::{ConfigFile, Identity};
 pub struct ClientConfig(ConfigFile);
 
 impl ClientConfig {
-    /// See [`ConfigFile::find`].
+    /// Reads the file that [`CONFIG_VARIABLE`] names, or else [`CONFIG_DEFAULT`] if that exists.
     pub fn find() -> Result<ClientConfig, SettingError> {
         ConfigFile::find().map(ClientConfig).map_err(SettingError)
     }
 
-    /// See [`ConfigFile::read`].
+    /// Reads a file. Relative paths in it start at its directory.
     pub fn read(path: &Path) -> Result<ClientConfig, SettingError> {
         ConfigFile::read(path).map(ClientConfig).map_err(SettingError)
     }
 
-    /// See [`ConfigFile::apply`].
+    /// Returns the servers to use, and adds the files that the user has not given. Servers of another
+    /// ensemble get those only if the user has named the `client.conf`.
     pub fn apply(
         self,
         servers: Option<ConnectString>,
@@ -30,7 +31,7 @@ impl ClientConfig {
     ) -> Option<ConnectString> {
         let mut identity = files.identity();
         let servers = self.0.apply(servers, &mut identity);
-        let Identity { credentials, tls_ca, tls_cert, tls_key, tls_password_file } = identity;
+        let Identity { credentials, tls_ca, tls_cert, tls_key, tls_password_file, .. } = identity;
         *files = IdentityFiles { credentials, tls_ca, tls_cert, tls_key, tls_password_file };
         servers
     }

@@ -221,7 +221,7 @@ impl HeldLock {
                     let refusal = Failure::operation(&self.path, error, |_| None);
                     print_message(&format!("cannot renew the lock: {}", refusal.message()));
                 }
-                Renewal::Renewed | Renewal::Failed(_) => {}
+                _ => {}
             }
         }
     }

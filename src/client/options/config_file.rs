@@ -107,6 +107,7 @@ impl ConfigFile {
 
 /// The files with which a client proves its identity and verifies that of the servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Identity {
     pub credentials: Option<PathBuf>,
     pub tls_ca: Option<PathBuf>,

@@ -20,6 +20,7 @@ use crate::Error;
 
 /// The outcome of an attempt to renew a lease.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub enum Renewal {
     Renewed,
     /// The lock may still be held, and the attempt will be repeated.

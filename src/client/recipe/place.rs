@@ -29,6 +29,7 @@ pub fn has_ttl_lock_mark(acl: &[Acl]) -> bool {
 
 /// What a znode is to the users of mounts.
 #[derive(Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Usage {
     File,
     /// An ephemeral znode, a lock directory or a lock with a TTL.
