@@ -18,7 +18,7 @@ impl Client {
     /// Keeps an ephemeral znode at `path`, as `znode register` does, until the [`Registration`] is
     /// dropped. Creates missing parents with the open ACL.
     ///
-    /// The znode comes back after an expiry if the client
+    /// The znode comes back after an expiry, with `data` and not a later value, if the client
     /// [renews](crate::ClientOptions::renew_session) its session, as that of
     /// [`connect_from_host_config`](Self::connect_from_host_config) does. Otherwise the registration
     /// is [lost](Registration::lost) with the client.
