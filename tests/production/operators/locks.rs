@@ -7,7 +7,8 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode};
 use znodefs_tests::ensemble::SERVICE_LIMIT;
 use znodefs_tests::{
-    Background, DebianZooKeeper, Proxy, Server, Shell, WireClient, Znoded, binary, wait_until,
+    Background, DebianZooKeeper, Production, Proxy, Server, Shell, WireClient, Znoded, binary,
+    wait_until,
 };
 
 use super::{start, wait_for_output};
@@ -51,6 +52,42 @@ fn breaking_a_flock_spares_the_file_and_the_waiters() {
     assert_eq!(admin.sh("znode get /f; znode rm /f").ok(), "data\n");
     assert_eq!(admin.sh("znode locks /f | awk 'NR > 1 { print $4 }'").ok(), "holds\nwaits\n");
     assert_eq!(break_lock(&admin, "/f"), "flock\n");
+}
+
+#[test]
+fn breaking_deletes_no_data() {
+    let production = start("");
+    let (admin, mount) = (production.host("admin").shell(), production.mount(&[]));
+    mount
+        .sh("set -e; echo data > f; cp f cache@ttl=1h; cp f member@eph; mkdir job@eph,container")
+        .ok();
+    admin.sh("znode locks --break /cache").ends_saying(1, &["no lock is held"]);
+
+    let mut other = production.client();
+    for mode in [CreateMode::Persistent, CreateMode::Ephemeral] {
+        other.create_with("/job/result", None, mode).unwrap();
+        admin.sh("znode locks --break /job").ends_saying(1, &["not broken: 'result'"]);
+        other.delete("/job/result").unwrap();
+    }
+    assert_eq!(break_lock(&admin, "/job"), "mkdir\n");
+
+    let holder = Background::in_shell(&mount.shell(), "flock member -c 'echo held; sleep 3600'");
+    holder.wait_for("held");
+    assert_eq!(break_lock(&admin, "/member"), "flock\n");
+    assert_eq!(admin.sh("znode get /cache; znode get /member").ok(), "data\ndata\n");
+}
+
+#[test]
+fn a_holder_that_exits_at_once_is_named_by_address_and_host() {
+    let production = Production::start_with("4lw.commands.whitelist=*\n");
+    let script = "exec znode lock --name '' /job sh -c 'echo held; exec sleep 3600'";
+    let shell = |host| {
+        production.host(host).shell().variable("ZNODE_SERVERS", production.secure_address(1))
+    };
+    let holder = Background::in_shell(&shell("web1"), script);
+    holder.wait_for("held");
+    let named = shell("admin").sh("znode locks --break /job | awk 'NR > 1 { print $7, $8 }'");
+    assert_eq!(named.ok(), "127.0.0.1 web1\n");
 }
 
 fn each_kind_is_broken_and_nothing_else(server: &dyn Server, admin: &Shell) {

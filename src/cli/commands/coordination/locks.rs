@@ -3,14 +3,15 @@
 use std::io::{self, BufWriter, Write};
 
 use znodefs::calendar::format_time;
-use znodefs::client::Client;
+use znodefs::client::{Client, Error};
 
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;
 use crate::cli::ensemble_status::hosts;
 use crate::cli::failure::Failure;
 use crate::cli::output::{format_json, print_line, print_table};
-use crate::cli::tree::locks::{self, Claim, ClaimRow, breaking};
+use crate::cli::tree::locks::breaking::{self, Ending};
+use crate::cli::tree::locks::{self, Claim, ClaimRow};
 
 /// Show who holds each lock and who waits, or break a lock
 ///
@@ -32,12 +33,13 @@ Columns:
             file:  the same for a file that was created exclusively, or a symbolic link
   STATE     holds or waits; broken after --break
   SINCE     when the client asked for the lock
-  OWNER     usually HOST:PID:PROGRAM. If the client has stored none, its HOST, or its address if
-            the servers have cons in 4lw.commands.whitelist; otherwise -
+  OWNER     usually HOST:PID:PROGRAM. If the client has stored none, the address of its session if
+            the servers have cons in 4lw.commands.whitelist; otherwise its HOST, or -
   HOST      only for superusers: the name in the session's certificate, or else its address
 
---break fails if it ends no holder. Of a lock with --limit, it ends the oldest one. kazoo and Curator
-do not notice that their lock is broken, so stop such a holder first.")]
+--break fails if it ends no holder. Of a lock with --limit, it ends the oldest one. Of a path with the
+kinds flock and file, it ends the flock. The holder's files in a lock directory end with the lock.
+kazoo and Curator do not notice that their lock is broken, so stop such a holder first.")]
 pub struct LocksCommand {
     /// Top of the subtree to search
     #[arg(value_parser = parse_path, default_value = "/")]
@@ -68,14 +70,16 @@ impl LocksCommand {
         let found = connector.with_root_session(async |client| {
             let are_named = hosts::are_named(client);
             let (mut claims, outcome) = match self.breaks {
-                true => self.break_lock(client, &top).await?,
+                true => (self.holders(client, &top).await?, Ok(())),
                 false => list(client, &top).await?,
             };
+
+            // A holder may disconnect as soon as its lock is broken.
+            locks::add_owners(&mut claims, connector, client).await;
             if are_named.await && !claims.is_empty() {
                 locks::add_hosts(&mut claims, connector, client).await;
             }
-            locks::add_owners(&mut claims, connector, client).await;
-            Ok((claims, outcome))
+            if self.breaks { self.end_all(client, claims).await } else { Ok((claims, outcome)) }
         });
         let (claims, outcome) = found.await?;
 
@@ -83,29 +87,43 @@ impl LocksCommand {
         outcome
     }
 
-    async fn break_lock(&self, client: &Client, lock: &str) -> Result<Claims, Failure> {
-        let failed = |error| Failure::operation(&self.path, error, |_| None);
-        let holders = breaking::holders(client, lock).await.map_err(failed)?;
-        let reason = match holders.is_empty() {
-            true => {
-                "no lock is held at exactly this path (see 'znode locks'; delete an ephemeral znode \
-                 that no mount has marked as a lock with 'znode rm')"
-            }
-            false => "not broken: its holder has just released it",
-        };
+    async fn holders(&self, client: &Client, lock: &str) -> Result<Vec<Claim>, Failure> {
+        let holders = breaking::holders(client, lock).await.map_err(|error| self.failure(error))?;
+        if holders.is_empty() {
+            return Err(Failure::failed(format!(
+                "{}: no lock is held at exactly this path (see 'znode locks'; a lock that looks like \
+                 any other znode, such as a plain mkdir outside a lock area, needs 'znode rm')",
+                self.path
+            )));
+        }
+        Ok(holders)
+    }
 
+    async fn end_all(&self, client: &Client, holders: Vec<Claim>) -> Result<Claims, Failure> {
+        let refusal =
+            |reason: &str| Failure::failed(format!("{}: not broken: {reason}", self.path));
         let mut ended = Vec::new();
         for holder in holders {
-            match breaking::end(client, &holder).await.map_err(failed) {
-                Ok(has_ended) => ended.extend(has_ended.then_some(holder)),
-                Err(failure) if ended.is_empty() => return Err(failure),
-                Err(failure) => return Ok((ended, Err(failure))),
+            match breaking::end(client, &holder).await {
+                Ok(Ending::Broken) => ended.push(holder),
+                Ok(Ending::Released) => {}
+                Ok(Ending::Contains(name)) => {
+                    return Err(refusal(&format!(
+                        "'{name}' in it does not end with the holder (move or delete that first)"
+                    )));
+                }
+                Err(error) if ended.is_empty() => return Err(self.failure(error)),
+                Err(error) => return Ok((ended, Err(self.failure(error)))),
             }
         }
         match ended.is_empty() {
-            true => Err(Failure::failed(format!("{}: {reason}", self.path))),
+            true => Err(refusal("its holder has just released it")),
             false => Ok((ended, Ok(()))),
         }
+    }
+
+    fn failure(&self, error: Error) -> Failure {
+        Failure::operation(&self.path, error, |_| None)
     }
 
     fn print(&self, claims: &[Claim], connector: &Connector<'_>) -> io::Result<()> {

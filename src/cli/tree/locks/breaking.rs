@@ -10,10 +10,19 @@ use znodefs::{ErrorCode, metadata, path};
 
 use super::place::{Found, queue_of_file};
 use super::{Claim, LockKind, in_order, read_claims};
-use crate::cli::tree::if_exists;
+use crate::cli::tree::{if_exists, pipeline};
 
 /// How often to try, while a holder changes the files in its lock directory.
 const ATTEMPTS_MAX: usize = 10;
+
+/// The result of an attempt to end a claim.
+pub enum Ending {
+    Broken,
+    /// The claim had ended by itself.
+    Released,
+    /// The lock's directory has this child, which would outlast the holder. Nothing was deleted.
+    Contains(String),
+}
 
 /// Returns the holders of exactly this lock.
 pub async fn holders(client: &Client, lock: &str) -> Result<Vec<Claim>, Error> {
@@ -42,6 +51,10 @@ pub async fn holders(client: &Client, lock: &str) -> Result<Vec<Claim>, Error> {
     claims.retain(|claim| claim.holds && claim.path == lock && claim.session.0 != 0);
     claims.retain(|claim| is_contender(claim) || Some(claim.czxid) == created);
     claims.extend(found.and_then(|found| ttl_lock(lock, &found)));
+    // A file under `flock` stays, even if it was created like a lock file, as `cp` does.
+    if claims.iter().any(is_contender) {
+        claims.retain(is_contender);
+    }
     Ok(claims)
 }
 
@@ -49,16 +62,19 @@ fn is_contender(claim: &Claim) -> bool {
     matches!(claim.kind, LockKind::File | LockKind::Queue)
 }
 
-/// Returns the claim of `mkdir NAME@ttl=…`, which has no session.
+/// Returns the claim of `mkdir NAME@ttl=…`, which has no session. `cp` sets the same mark, so a file
+/// with data does not count.
 fn ttl_lock(lock: &str, found: &Found) -> Option<Claim> {
     let kind = if found.is_null { LockKind::Directory } else { LockKind::Exclusive };
-    metadata::has_ttl_lock_mark(&found.acl).then(|| Claim::holder(lock, lock, kind, &found.stat))
+    let is_lock = metadata::has_ttl_lock_mark(&found.acl) && found.stat.data_length == 0;
+    is_lock.then(|| Claim::holder(lock, lock, kind, &found.stat))
 }
 
-/// Ends a claim. Returns false if it has ended by itself.
-pub async fn end(client: &Client, claim: &Claim) -> Result<bool, Error> {
+/// Ends a claim.
+pub async fn end(client: &Client, claim: &Claim) -> Result<Ending, Error> {
     if is_contender(claim) {
-        return Ok(if_exists(client.delete(&claim.znode, None).await)?.is_some());
+        let deleted = if_exists(client.delete(&claim.znode, None).await)?;
+        return Ok(deleted.map_or(Ending::Released, |_| Ending::Broken));
     }
 
     // Apache ZooKeeper has no conditions. There, the znode with the holder's name stands in for one.
@@ -67,19 +83,20 @@ pub async fn end(client: &Client, claim: &Claim) -> Result<bool, Error> {
     loop {
         let listed = if_exists(client.get_children(&claim.path, false).await)?;
         let Some((names, _)) = listed.filter(|(_, stat)| stat.czxid == claim.czxid) else {
-            return Ok(false);
+            return Ok(Ending::Released);
         };
-        // Only the files of a lock directory end with their lock.
-        let files = names.iter().filter(|_| path::name(&claim.znode) == HOLDER);
-        let files: Vec<_> = files.map(|name| path::join(&claim.path, name)).collect();
+        let files: Vec<_> = names.iter().map(|name| path::join(&claim.path, name)).collect();
+        if let Some(file) = foreign_file(client, claim, &files).await? {
+            return Ok(Ending::Contains(path::name(&file).into()));
+        }
 
         let check = guards.first().map(|path| Request::Check { path, version: -1 });
         let deletions =
             files.iter().chain([&claim.path]).map(|path| Request::Delete { path, version: -1 });
         attempts += 1;
         match client.multi(check.into_iter().chain(deletions).collect()).await {
-            Ok(_) => return Ok(true),
-            Err(Error::MultiFailed { code: condition::UNMET, .. }) => return Ok(false),
+            Ok(_) => return Ok(Ending::Broken),
+            Err(Error::MultiFailed { code: condition::UNMET, .. }) => return Ok(Ending::Released),
             Err(Error::MultiFailed { index: 0, code: ErrorCode::NoNode, .. })
                 if !guards.is_empty() =>
             {
@@ -90,4 +107,23 @@ pub async fn end(client: &Client, claim: &Claim) -> Result<bool, Error> {
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Returns one of the `files` that does not end with the holder's session.
+async fn foreign_file(
+    client: &Client,
+    claim: &Claim,
+    files: &[String],
+) -> Result<Option<String>, Error> {
+    let mut foreign = None;
+    let read = |file: &String| client.exists(file, false);
+    pipeline(files.to_vec(), read, |file, reply| {
+        if reply?.is_some_and(|stat| claim.session.0 == 0 || stat.ephemeral_owner != claim.session)
+        {
+            foreign = Some(file);
+        }
+        Ok::<_, Error>(())
+    })
+    .await?;
+    Ok(foreign)
 }
