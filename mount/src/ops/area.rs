@@ -122,7 +122,7 @@ pub(super) async fn check_change(
     if owner != OwningMount::OtherMount {
         return Ok(owner == OwningMount::None);
     }
-    let remedy = "it ends with its host; to break it, use 'znode rm -r'";
+    let remedy = "it ends with its host; to break it, use 'znode locks --break'";
     Err(refusal(fs, Topic::ForeignLock, lock, remedy).await)
 }
 

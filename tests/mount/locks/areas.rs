@@ -92,7 +92,8 @@ fn another_host_changes_no_lock_and_its_log_names_the_holder(server: &mut dyn Se
     let listed = there.sh("znode locks | awk 'NR > 1 { print $1, $2, $7 }'").ok();
     let kinds = ["d mkdir", "e mkdir", "f file", "l file"];
     assert_eq!(listed, kinds.map(|lock| format!("/run/{lock} {owner}\n")).concat());
-    there.sh("znode rm -r /run/d && sync -d . && mkdir run/d").ok();
+    there.process().wait_for_log("znode locks --break");
+    there.sh("znode locks --break /run/d && sync -d . && mkdir run/d").ok();
     here.sh("cd run && mv e x && touch x/y && echo 0 > f && rm -r x f l plain").ok();
 }
 
