@@ -25,7 +25,7 @@ type Guesses = [(&'static str, &'static [&'static str])];
 
 /// Guesses after `znode`.
 const ABOUT_ZNODES: &Guesses = &[
-    ("cat read show", &["znode get"]),
+    ("cat read show head less", &["znode get"]),
     ("put write update edit echo", &["znode set", "znode create"]),
     ("mkdir touch mk new", &["znode create"]),
     ("add", &["znode create", "znode ensemble add"]),
@@ -46,6 +46,7 @@ const ABOUT_ZNODES: &Guesses = &[
     ("addwatch tail", &["znode watch"]),
     ("multi transaction", &["znode txn"]),
     ("flock", &["znode lock"]),
+    ("lslocks lsof", &["znode locks"]),
     ("unlock break release", &["znode locks --break"]),
     ("lease", &["znode register"]),
     ("make-mirror", &["znode mirror"]),
@@ -54,15 +55,17 @@ const ABOUT_ZNODES: &Guesses = &[
     ("ui console dashboard", &["znode web"]),
 ];
 
-/// Guesses after `znode` or `znode ensemble`.
+/// Guesses after `znode` or `znode ensemble`. After `znode`, [`ABOUT_ZNODES`] comes first.
 const ABOUT_SERVERS: &Guesses = &[
     ("health endpoint alarm check ping ruok", &["znode ensemble status --strict"]),
-    ("info cluster leader srvr mntr stats", &["znode ensemble status"]),
+    ("info cluster leader srvr mntr stats list ls nodes servers", &["znode ensemble status"]),
     ("member members", &["znode ensemble status", "znode reconfig"]),
+    ("remove rm delete reconfig", &["znode reconfig --remove ID"]),
+    ("top metrics", &["znode top"]),
     ("who ps sessions session connections cons getephemerals", &["znode ensemble clients"]),
     ("move-leader", &["znode ensemble transfer-leader"]),
     ("version", &["znode --version", "znode ensemble status"]),
-    ("history log blame", &["znoded history"]),
+    ("history log logs blame", &["znoded history"]),
     ("backup snapshot", &["znoded backup"]),
     ("restore", &["znoded restore"]),
     ("undo undelete rollback revert", &["znoded history", "znoded restore"]),
@@ -90,10 +93,13 @@ pub fn improve(mut error: Error, command: Command, arguments: &[OsString]) -> Er
 
 fn guess(command: &Command, arguments: &[OsString], word: &str) -> Option<Vec<String>> {
     let mut before = arguments.iter().take_while(|argument| *argument != word);
-    let is_nested = before.any(|argument| command.find_subcommand(argument).is_some());
+    let is_nested = match before.find_map(|argument| command.find_subcommand(argument)) {
+        Some(outer) if outer.get_name() != "ensemble" => return None,
+        outer => outer.is_some(),
+    };
     let word = word.to_lowercase();
 
-    let mut guesses = ABOUT_SERVERS.iter().chain(ABOUT_ZNODES.iter().filter(|_| !is_nested));
+    let mut guesses = ABOUT_ZNODES.iter().filter(|_| !is_nested).chain(ABOUT_SERVERS);
     match guesses.find(|(names, _)| names.split(' ').any(|name| name == word)) {
         Some((_, meant)) => Some(meant.iter().map(ToString::to_string).collect()),
         None => {
