@@ -6,11 +6,20 @@ mod messages;
 mod warnings;
 
 use znodefs_tests::ensemble::SERVICE_LIMIT;
-use znodefs_tests::{Production, Shell, wait_for};
+use znodefs_tests::{Directory, Production, Shell, binary, wait_for};
 
 /// Starts an ensemble with the whitelist that `znode ensemble join` writes.
 fn start(settings: &str) -> Production {
     Production::start_with(&format!("4lw.commands.whitelist=mntr,ruok,isro\n{settings}"))
+}
+
+fn shell_for(servers: &str) -> Shell {
+    let path = format!(
+        "{}:{}",
+        binary("znode").parent().unwrap().display(),
+        std::env::var("PATH").unwrap()
+    );
+    Shell::new("/".as_ref()).variable("PATH", path).variable("ZNODE_SERVERS", servers)
 }
 
 /// Repeats a script until its output contains `part`.
@@ -24,12 +33,14 @@ fn wait_for_output(shell: &Shell, script: &str, part: &str) {
     assert!(found.is_some(), "{script}: no '{part}' in:\n{output}");
 }
 
-/// Runs `znode top` until it shows `word`, and returns what it has drawn.
+/// Runs `znode $OPTIONS top` until it shows `word`, and returns what it has drawn.
 #[track_caller]
 fn top_until(shell: &Shell, word: &str) -> String {
+    let directory = Directory::new();
+    let directory = directory.display();
     let script = format!(
-        "{{ until grep -qs {word} screen; do sleep 0.1; done; echo q; }} |
-        SHELL=/bin/sh script -qfec 'stty rows 30 cols 100; znode top' screen"
+        "cd {directory}; {{ until grep -qs {word} screen; do sleep 0.1; done; echo q; }} |
+        SHELL=/bin/sh script -qfec 'stty rows 30 cols 100; znode $OPTIONS top' screen"
     );
     shell.sh(&script).ok()
 }

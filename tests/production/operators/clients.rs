@@ -9,7 +9,7 @@ use znodefs::{CreateMode, ErrorCode};
 use znodefs_tests::binaries::LastRelease;
 use znodefs_tests::{Background, DebianZooKeeper, Ran, Server, Shell, WireClient, Znoded, binary};
 
-use super::{start, top_until, wait_for_output};
+use super::{shell_for, start, top_until, wait_for_output};
 
 const CLIENTS: &str = "znode ensemble clients";
 
@@ -90,6 +90,13 @@ fn a_long_list_has_each_session_once_and_keeps_the_order_of_replies() {
     let errors: Vec<_> = answers.iter().map(|answer| answer.clone().err()).collect();
     assert_eq!(errors, [None, None, Some(ErrorCode::NoAuth), Some(ErrorCode::NoAuth), None]);
     assert!(matches!(answers[1], Ok(Response::Data { stat, .. }) if stat.version == 1));
+}
+
+#[test]
+fn top_draws_while_a_server_refuses_its_session_for_the_list() {
+    let server = Znoded::configured("maxSessionsPerAddress=1", "");
+    let shell = shell_for(&server.address()).variable("OPTIONS", "--connect-timeout 1h");
+    assert!(top_until(&shell, "SERVER").contains("standalone"));
 }
 
 #[test]

@@ -7,11 +7,10 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode};
 use znodefs_tests::ensemble::SERVICE_LIMIT;
 use znodefs_tests::{
-    Background, DebianZooKeeper, Production, Proxy, Server, Shell, WireClient, Znoded, binary,
-    wait_until,
+    Background, DebianZooKeeper, Production, Proxy, Server, Shell, WireClient, Znoded, wait_until,
 };
 
-use super::{start, wait_for_output};
+use super::{shell_for, start, wait_for_output};
 
 /// Returns the kind of each ended claim.
 #[track_caller]
@@ -21,15 +20,6 @@ fn break_lock(shell: &Shell, path: &str) -> String {
             r#"set -o pipefail; znode locks --break {path} | awk '$4 == "broken" {{ print $2 }}'"#
         ))
         .ok()
-}
-
-fn shell_for(servers: &str) -> Shell {
-    let path = format!(
-        "{}:{}",
-        binary("znode").parent().unwrap().display(),
-        std::env::var("PATH").unwrap()
-    );
-    Shell::new("/".as_ref()).variable("PATH", path).variable("ZNODE_SERVERS", servers)
 }
 
 #[test]

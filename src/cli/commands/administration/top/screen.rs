@@ -4,10 +4,12 @@ use std::collections::HashMap;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
 use znodefs::client::{Client, Delivery, Operations};
 use znodefs::wire::AddWatchMode;
 use znodefs::wire::filter::MARKER_PREFIX;
@@ -22,6 +24,9 @@ use crate::cli::supervise::signals::{Signals, die_of};
 
 /// How often to look for new members, in refreshes.
 const REFRESHES_PER_SEARCH: u64 = 30;
+
+/// How long to wait at the end for a census under way, in order to close its sessions.
+const CENSUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The greatest number of changed paths to count between two refreshes.
 const COUNTED_PATHS_MAX: usize = 100_000;
@@ -44,7 +49,9 @@ impl TopCommand {
         let connector = Connector { servers: &servers, ..*connector };
         let mut signals = Signals::catch()?;
         let mut ensemble = EnsembleStatus::default();
-        let mut census = Census::new(&connector)?;
+        // A server that refuses sessions delays the census, which must not stop the screen.
+        let (mut idle_census, mut running_census) =
+            (Some(Census::new(&connector)?), JoinSet::new());
         let changes = ChangeCounts::default();
         let mut watcher = None;
         let mut dashboard = Dashboard::default();
@@ -62,6 +69,10 @@ impl TopCommand {
                     Some(KeyboardInput::Resized) => screen.draw(|frame| dashboard.draw(frame)).map(drop),
                 },
                 signal = signals.next_terminating() => break Some(signal),
+                Some(Ok((clients, census))) = running_census.join_next() => {
+                    (dashboard.clients, idle_census) = (clients, Some(census));
+                    screen.draw(|frame| dashboard.draw(frame)).map(drop)
+                }
                 _ = refresh.tick() => {
                     let searches = refreshes % REFRESHES_PER_SEARCH == 0;
                     ensemble = match searches {
@@ -75,7 +86,10 @@ impl TopCommand {
                     let changed = std::mem::take(&mut *lock_counts(&changes));
                     let changed = watcher.is_some().then_some(changed);
                     dashboard.update(started.elapsed(), &ensemble, changed);
-                    dashboard.clients = census.take(&ensemble).await;
+                    if let Some(mut census) = idle_census.take() {
+                        let ensemble = ensemble.clone();
+                        running_census.spawn(async move { (census.take(&ensemble).await, census) });
+                    }
                     screen.draw(|frame| dashboard.draw(frame)).map(drop)
                 }
             };
@@ -85,7 +99,11 @@ impl TopCommand {
             }
         };
         ratatui::restore();
-        census.close().await;
+
+        let last = timeout(CENSUS_TIMEOUT, running_census.join_all()).await.unwrap_or_default();
+        for census in last.into_iter().map(|(_, census)| census).chain(idle_census) {
+            census.close().await;
+        }
         if let Some(client) = watcher {
             connector::close(&client).await;
         }
