@@ -135,9 +135,9 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
     /// and returns [`LockError::Held`]. Does not retry failed requests. Fails if the session ends.
     /// Dropping the future leaves the queue.
     ///
-    /// If `cancelled` is ready from the start, makes one attempt, which waits for the servers like
-    /// any request. Otherwise, if they are silent, fails with [`Error::TimedOut`] about a second after
-    /// `cancelled`, but not within the first three seconds.
+    /// If `cancelled` is ready from the start, as `std::future::ready(())` is, makes one attempt,
+    /// which waits for the servers like any request. Otherwise, if they are silent, fails with
+    /// [`Error::TimedOut`] about a second after `cancelled`, but not within the first three seconds.
     pub async fn acquire(
         &self,
         mode: LockMode,
