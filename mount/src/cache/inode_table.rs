@@ -26,6 +26,7 @@ use znodefs::{Acl, Stat, Zxid};
 
 use crate::cache::journal::Moment;
 use crate::naming::has_suffix;
+use crate::tree::rename::NewStats;
 use crate::tree::{Content, Shape, Target, Znode};
 pub(crate) use former_names::Knowledge;
 use lifecycle::Lifecycle;
@@ -654,7 +655,7 @@ impl InodeTable {
         from: Dentry,
         to: Dentry,
         to_path: &str,
-        created: &HashMap<String, Stat>,
+        created: &NewStats,
         acl: Option<Arc<[Acl]>>,
     ) -> Option<u64> {
         let replaced = self.unlink(to.parent, to.name);

@@ -4,7 +4,7 @@
 
 mod saved;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,6 +19,7 @@ use crate::caller::processes::ProcessId;
 use crate::tree::Shape;
 use crate::tree::lock_directory::may_be_lock_directory;
 use crate::tree::own_znode::OwnZnode;
+use crate::tree::rename::NewStats;
 
 /// The maximum number of unfenced locks, which only keep an old holder from removing the next
 /// holder's znode. They would accumulate if other clients delete the znodes.
@@ -455,7 +456,7 @@ impl Registry {
 
     /// Moves the locks at and below `from` after a rename that created their znodes again.
     /// `created` maps paths to the new stats, except for those whose replies were lost.
-    pub(crate) fn moved(&mut self, from: &str, to: &str, created: &HashMap<String, Stat>) {
+    pub(crate) fn moved(&mut self, from: &str, to: &str, created: &NewStats) {
         for id in self.within(from) {
             let Some(lock) = self.locks.get_mut(&id) else { continue };
             let path = format!("{to}{}", &lock.path[from.len()..]);

@@ -273,7 +273,7 @@ pub(crate) fn new_stats(
     operations: &[RenameOperation],
     records: &[Response],
     zxid: Zxid,
-) -> HashMap<String, Stat> {
+) -> NewStats {
     let pairs = operations.iter().zip(records.iter().chain(std::iter::repeat(&Response::Empty)));
     let stats = pairs.filter_map(|(operation, record)| {
         let stat = match (operation, record) {

@@ -1,6 +1,5 @@
 //! Records what system calls have read from the servers, and what they have changed there.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,6 +8,7 @@ use znodefs::{Acl, Stat, Zxid};
 use super::KernelView;
 use super::aliases::Relayed;
 use crate::cache::{Dentry, Inode, Moment};
+use crate::tree::rename::NewStats;
 use crate::tree::{Content, Shape, Znode};
 
 /// The outcome of a request. A [`Moment`] is the one before the request was sent.
@@ -127,7 +127,7 @@ impl KernelView {
         &mut self,
         (from, to): (Dentry, Dentry),
         to_path: &str,
-        created: &HashMap<String, Stat>,
+        created: &NewStats,
         kept: Option<Arc<[Acl]>>,
     ) -> Option<u64> {
         // After a lost reply the target's stat is unknown. With the source's czxid, the moved inode

@@ -1,9 +1,7 @@
 //! `RENAME_EXCHANGE` of two files or two links.
 
-use std::collections::HashMap;
-
 use fuser::Errno;
-use znodefs::{SessionId, Stat};
+use znodefs::SessionId;
 
 use super::commit::raise_barriers;
 use super::name::{Name, drop_outdated_source};
@@ -14,7 +12,9 @@ use crate::cache::{KernelView, Outcome};
 use crate::failure::{Attempt, Result, require};
 use crate::ops::Filesystem;
 use crate::ops::privacy::adapt_to_rename;
-use crate::tree::rename::{MovedZnode, RenameOperation, exchange_files, move_subtree, new_acls};
+use crate::tree::rename::{
+    MovedZnode, NewStats, RenameOperation, exchange_files, move_subtree, new_acls,
+};
 use crate::tree::{Shape, Target, Znode};
 
 /// Exchanges the data of two files.
@@ -104,7 +104,7 @@ fn exchange_inodes(
     view: &mut KernelView,
     [one, other]: [&Name; 2],
     znodes: &[Znode],
-    stats: &HashMap<String, Stat>,
+    stats: &NewStats,
 ) {
     let (from, to, kept) = match [one, other].map(|it| view.inodes().find(it.parent, &it.shown)) {
         [Some(_), Some(_)] => return view.record(Outcome::Exchanged(one.dentry(), other.dentry())),
