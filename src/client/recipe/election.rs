@@ -36,7 +36,7 @@ impl Client {
     }
 }
 
-/// A [`Stream`] of the leader's name, now and after each change; `None` while there is no leader.
+/// A [`Stream`] of the leader's name, now and after each change; `None` while no client leads.
 /// A slow reader skips to the newest name.
 ///
 /// It continues after outages, and ends after its first error. An expiry is an error unless the
