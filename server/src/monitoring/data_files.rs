@@ -4,12 +4,13 @@
 use std::os::unix::fs::MetadataExt;
 
 use tracing::{error, info};
-use znodefs::Zxid;
+use znodefs::{Epoch, Zxid};
 
 use crate::persistence::disk::file::LOCK_NAME;
 use crate::persistence::disk::if_found;
-use crate::persistence::files::epoch::IDENTITY_NAME;
+use crate::persistence::files::epoch::{ACCEPTED_EPOCH_NAME, IDENTITY_NAME};
 use crate::persistence::log::index::LogView;
+use crate::persistence::log::location::{LOG_DIRECTORY_NAME, LOG_IDENTITY_NAME};
 use crate::persistence::snapshot::parse_snapshot_name;
 use crate::persistence::{Disk, LogReader};
 use crate::shared::SharedState;
@@ -34,7 +35,9 @@ impl FileCheck {
         let [Ok(in_data), Ok(in_log)] = listings else { return };
 
         let replaced = self.is_replaced(disks).then(|| "the directory was replaced".into());
-        let missing = first_missing(&view, &in_data, &in_log);
+        let needs_epoch = shared.config.is_member() && view.last.epoch() > Epoch(0);
+        let missing = missing_for_start(&in_data, &in_log, needs_epoch)
+            .or_else(|| missing_for_recovery(&view, &in_data, &in_log));
         let Some(finding) = missing.map(|name| format!("{name} is missing")).or(replaced) else {
             self.suspicion = None;
             if shared.lost_files.lock().take().is_some() {
@@ -68,12 +71,30 @@ impl FileCheck {
     }
 }
 
+/// Names a file without which the next start would refuse the directories.
+fn missing_for_start(
+    in_data: &[String],
+    in_log: &[String],
+    needs_epoch: bool,
+) -> Option<&'static str> {
+    let has = |names: &[String], wanted: &str| names.iter().any(|name| name == wanted);
+    let files = [
+        (IDENTITY_NAME, in_data, true),
+        (LOG_IDENTITY_NAME, in_log, has(in_data, LOG_DIRECTORY_NAME)),
+        (ACCEPTED_EPOCH_NAME, in_data, needs_epoch),
+    ];
+    let missing =
+        files.into_iter().find(|(name, names, is_needed)| *is_needed && !has(names, name));
+    missing.map(|(name, ..)| name)
+}
+
 /// Names a file without which recovery would not reach the end of the log. An operator may delete
 /// those that the newest snapshot covers.
-fn first_missing<'a>(log: &'a LogView, in_data: &[String], in_log: &[String]) -> Option<&'a str> {
-    if !in_data.iter().any(|name| name == IDENTITY_NAME) {
-        return Some(IDENTITY_NAME);
-    }
+fn missing_for_recovery<'a>(
+    log: &'a LogView,
+    in_data: &[String],
+    in_log: &[String],
+) -> Option<&'a str> {
     let snapshots = in_data.iter().filter_map(|name| parse_snapshot_name(name));
     let covered = snapshots.max().unwrap_or(Zxid::ZERO);
     if covered < log.base() {
@@ -89,6 +110,10 @@ mod tests {
     use super::*;
     use crate::persistence::log::index::{Segment, segment_name};
 
+    fn listing(names: &str) -> Vec<String> {
+        names.split(' ').map(String::from).collect()
+    }
+
     #[test]
     fn only_files_that_recovery_needs_are_missed() {
         let segment =
@@ -101,10 +126,24 @@ mod tests {
             ("identity snapshot.5 log.3 log.7", Some("log.5")),
             ("identity snapshot.9", Some("log.7")),
             ("identity log.3 log.5 log.7", Some("the snapshot")),
-            ("snapshot.6 log.7", Some("identity")),
         ] {
-            let names: Vec<_> = names.split(' ').map(String::from).collect();
-            assert_eq!(first_missing(&log, &names, &names), missing, "{names:?}");
+            let names = listing(names);
+            assert_eq!(missing_for_recovery(&log, &names, &names), missing, "{names:?}");
+        }
+    }
+
+    #[test]
+    fn only_files_that_the_start_checks_are_missed() {
+        for (in_data, in_log, needs_epoch, missing) in [
+            ("identity", "log.7", false, None),
+            ("snapshot.6", "log.7", false, Some("identity")),
+            ("identity dataLogDir", "log-identity log.7", false, None),
+            ("identity dataLogDir", "log.7", false, Some("log-identity")),
+            ("identity acceptedEpoch", "log.7", true, None),
+            ("identity", "log.7", true, Some("acceptedEpoch")),
+        ] {
+            let found = missing_for_start(&listing(in_data), &listing(in_log), needs_epoch);
+            assert_eq!(found, missing, "{in_data}; {in_log}");
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::persistence::disk::{Disk, DiskError};
 use crate::persistence::file_header::{EnsembleId, FileHeader, FileKind};
 use crate::persistence::files;
 
-const ACCEPTED_EPOCH_NAME: &str = "acceptedEpoch";
+pub(crate) const ACCEPTED_EPOCH_NAME: &str = "acceptedEpoch";
 const CURRENT_EPOCH_NAME: &str = "currentEpoch";
 pub(crate) const IDENTITY_NAME: &str = "identity";
 
