@@ -25,6 +25,8 @@ const RATE_MIN: f64 = 0.05;
 const PATHS_MAX: usize = 1000;
 /// One client is shown for so many lines of the screen.
 const LINES_PER_CLIENT: u16 = 8;
+/// The same for a line of warnings, so that they leave room for the clients and the changes.
+const LINES_PER_WARNING_LINE: u16 = 6;
 /// The widths of the servers' columns, if the screen is wide enough.
 const SERVER_WIDTHS: [u16; 10] = [21, 3, 10, 6, 8, 6, 9, 8, 11, 7];
 
@@ -131,7 +133,7 @@ impl Dashboard {
             Constraint::Length(2),
             Constraint::Length(5),
             Constraint::Length(servers),
-            Constraint::Length(warnings),
+            Constraint::Length(warnings.min(frame.area().height / LINES_PER_WARNING_LINE)),
             Constraint::Max(clients),
             Constraint::Min(0),
             Constraint::Length(1),
@@ -148,7 +150,11 @@ impl Dashboard {
         frame.render_widget(warning_text, warnings);
         self.draw_clients(frame, clients);
         self.draw_changes(frame, changes);
-        frame.render_widget(Paragraph::new("q: quit").style(Modifier::DIM), keys);
+        let hint = match self.warnings.is_empty() {
+            true => "q: quit",
+            false => "q: quit    all warnings: znode ensemble status",
+        };
+        frame.render_widget(Paragraph::new(hint).style(Modifier::DIM), keys);
     }
 
     fn draw_servers(&self, frame: &mut Frame<'_>, area: Rect) {
@@ -313,6 +319,19 @@ mod tests {
             "connection\\nrefused\\u{1b}",
             "3.0  /app",
         ] {
+            assert!(screen.contains(expected), "{expected}:\n{screen}");
+        }
+    }
+
+    #[test]
+    fn long_warnings_leave_room_for_the_changes() {
+        let mut ensemble = ensemble("1", "0x1");
+        let warning = "check the firewall ".repeat(50);
+        ensemble.servers.insert("c:1".into(), server(&[("Network", &warning)]));
+        let mut dashboard = Dashboard::default();
+        dashboard.update(Duration::from_secs(1), &ensemble, Some([("/hot".into(), 9)].into()));
+        let screen = screen(&dashboard);
+        for expected in ["c:1: check the firewall", "HOST", "/hot", "znode ensemble status"] {
             assert!(screen.contains(expected), "{expected}:\n{screen}");
         }
     }
