@@ -48,6 +48,7 @@ fn the_usual_guesses_lead_to_the_right_command() {
         ("health", "'znode ensemble status --strict'"),
         ("ensemble sessions", "'znode ensemble clients'"),
         ("ensemble remove 3", "'znode reconfig --remove ID'"),
+        ("ensemble remove prod web1", "'znode ensemble revoke'"),
         ("ensemble list", "'znode ensemble status'"),
         ("list", "'znode ls'"),
         ("-s a:1 delete /a", "'znode rm'"),
