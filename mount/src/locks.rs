@@ -162,7 +162,8 @@ impl Locks {
         }
         self.registry().lose_older(path, Some(found.czxid));
         let own = self.held_by(thread, |registry| ids(registry.at(path))).await;
-        let reason = "this lock was lost and has another holder now (to break it, use 'znode locks --break')";
+        let reason = "this lock was lost and has another holder now (to break it, remove it on \
+                      another mount or with `znode rm`)";
         match own.iter().any(|fence| self.registry().protects(fence.id, found)) {
             true => Err(Failure::explained(Errno::ESTALE, path, reason)),
             false => Ok(()),
