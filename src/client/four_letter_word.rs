@@ -13,6 +13,8 @@ use crate::tls::{ClientTls, REQUIRES_TLS, Transport, is_tls_alert};
 const ANSWER_LENGTH_MAX: usize = 32 << 20;
 
 /// Sends a four-letter word such as `srvr` to a server and returns the answer.
+///
+/// It needs no session, and has no time limit. Dropping the future closes its connection.
 pub async fn four_letter_word(
     (host, port): (&str, u16),
     word: &str,

@@ -21,7 +21,10 @@ use tokio::net::TcpStream;
 const RECEIVE_LENGTH_MIN: usize = 4 << 10;
 const RECEIVE_LENGTH_MAX: usize = 64 << 10;
 
-/// A connection.
+/// A connection. It knows no session.
+///
+/// Waiting and reading are cancel-safe. After dropping the future of a handshake or a write, close
+/// the connection, since a part may have been sent.
 #[derive(Debug)]
 pub struct Transport {
     tcp: Arc<TcpStream>,
