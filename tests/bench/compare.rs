@@ -3,8 +3,10 @@
 //!
 //! Every server waits for its disk, and the virtual machines are warmed up. `workload.rs` is the
 //! load generator, `idle_server.rs` measures its limit, `measurements.rs` and `failures.rs` use it,
-//! `results.rs` collects the values, `plots.rs` draws them.
+//! `bare_syncs.rs` measures the disk alone, `results.rs` collects the values, `plots.rs` draws
+//! them.
 
+pub mod bare_syncs;
 mod failures;
 mod idle_server;
 mod machine;
@@ -174,6 +176,9 @@ pub fn run() -> Result<()> {
         systems.iter().map(System::addresses).map(Elections::watch).collect();
     for round in 1..=settings.rounds {
         run_round(&format!("round {round}/{}", settings.rounds), &mut systems, &mut results)?;
+        if only.is_none() {
+            results.add_bare_syncs(bare_syncs::measure(settings.duration)?);
+        }
     }
     for (system, elections) in systems.iter().zip(watching) {
         results.add(system, "elections under load", Unit::Count, elections.count() as f64);

@@ -32,6 +32,7 @@ fn main() -> Result<()> {
         "sessions" => sessions::run(),
         "subtrees" => subtrees::run(),
         "write" => write::run(),
+        compare::bare_syncs::ARGUMENT => compare::bare_syncs::run_loop(&argument(2)),
         // `mount` starts this program like `znode-mount`.
         "-f" => mount::memory_fs::serve(argument(2).as_ref()),
         other => bail!("unknown benchmark '{other}', see scripts/bench --help"),

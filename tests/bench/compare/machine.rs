@@ -1,12 +1,9 @@
 //! Describes the machine and the versions, without which the numbers mean little.
 
 use std::fs;
-use std::io::Write;
 use std::process::Command;
 
-use crate::compare::now;
-
-/// Returns a sentence each for the machine, the disk and the versions.
+/// Returns a sentence each for the machine and the versions.
 pub fn description() -> Vec<String> {
     let processor = field("/proc/cpuinfo", "model name");
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
@@ -17,7 +14,6 @@ pub fn description() -> Vec<String> {
             "{processor}, {cores} cores, {memory_gib} GiB of memory, Linux {}; servers and clients share it",
             output("uname", &["-r"])
         ),
-        format!("one write to the disk with `fdatasync` takes {:.2} ms", sync_ms()),
         format!("{}; {}", output("java", &["--version"]), output("rustc", &["--version"])),
     ]
 }
@@ -38,16 +34,4 @@ fn field(file: &str, name: &str) -> String {
     let text = fs::read_to_string(file).unwrap_or_default();
     let line = text.lines().find(|line| line.starts_with(name)).unwrap_or_default();
     line.split_once(':').map_or("unknown", |(_, value)| value.trim()).to_string()
-}
-
-/// Returns the median time of a small durable write in milliseconds.
-fn sync_ms() -> f64 {
-    let Ok(mut file) = tempfile::tempfile() else { return f64::NAN };
-    let mut write = || {
-        let start = now();
-        file.write_all(&[0; 4096]).and_then(|()| file.sync_data()).map(|()| start.elapsed())
-    };
-    let mut times: Vec<_> = (0..100).filter_map(|_| write().ok()).collect();
-    times.sort();
-    times.get(times.len() / 2).map_or(f64::NAN, |time| time.as_secs_f64() * 1e3)
 }

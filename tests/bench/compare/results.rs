@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use znodefs_tests::Spread;
 use znodefs_tests::binaries::source_directory;
 
+use crate::compare::bare_syncs::SyncTimes;
 use crate::compare::failures::Timeline;
 use crate::compare::system::System;
 use crate::compare::{Settings, machine, plots};
@@ -44,6 +45,7 @@ pub struct Results {
     round: usize,
     /// The requests per second of the load generator, by the percentage of reads.
     generator: Vec<(u64, f64)>,
+    bare_syncs: Vec<SyncTimes>,
 }
 
 impl Unit {
@@ -96,6 +98,10 @@ impl Results {
 
     pub fn set_generator_limit(&mut self, reads: u64, rate: f64) {
         self.generator.push((reads, rate));
+    }
+
+    pub fn add_bare_syncs(&mut self, times: SyncTimes) {
+        self.bare_syncs.push(times);
     }
 
     pub fn add(&mut self, system: &System, measurement: &str, unit: Unit, value: f64) {
@@ -193,6 +199,19 @@ impl Results {
         text
     }
 
+    /// Returns the sentence that puts the disk's own times beside those of the writes.
+    fn bare_syncs(&self) -> String {
+        let spread = |time: fn(&SyncTimes) -> f64| Spread::of(self.bare_syncs.iter().map(time));
+        format!(
+            "Beside the times of `setData`: after each round, three processes appended 100 bytes \
+             in a bare loop with `fdatasync`.\nThat took {:.2} ms at the median, {:.2} ms at the \
+             99th percentile, and {:.2} ms at the 99.9th.\n",
+            spread(|it| it.median),
+            spread(|it| it.percentile_99),
+            spread(|it| it.percentile_99_9),
+        )
+    }
+
     fn csv(&self) -> String {
         let mut text = String::from("system,measurement,unit,value,round\n");
         for Sample { system, round, measurement, unit, value } in &self.samples {
@@ -255,10 +274,11 @@ impl Results {
         }
         fs::create_dir_all(&directory)?;
         let text = format!(
-            "Measured on {}:\n\n{}\n{}",
+            "Measured on {}:\n\n{}\n{}\n{}",
             machine::date(),
             self.conditions(settings),
-            self.table()
+            self.table(),
+            self.bare_syncs()
         );
         println!("{text}");
         fs::write(directory.join("compare.csv"), self.csv())?;

@@ -1,0 +1,62 @@
+//! Measures the disk without any server: three processes that each append to a file and sync it, as
+//! three replicas do. Some virtual disks stall under many syncs, and then decide the 99th
+//! percentiles of the writes.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use crate::compare::now;
+
+/// The first argument with which this program runs [`run_loop`].
+pub const ARGUMENT: &str = "sync-loop";
+
+const PROCESSES: usize = 3;
+
+/// The times of an append with its sync in one round, in milliseconds.
+pub struct SyncTimes {
+    pub median: f64,
+    pub percentile_99: f64,
+    pub percentile_99_9: f64,
+}
+
+/// Runs the loops at the same time.
+pub fn measure(duration: Duration) -> Result<SyncTimes> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args([ARGUMENT, &duration.as_secs().to_string()]).stdout(Stdio::piped());
+    let loops = (0..PROCESSES).map(|_| command.spawn()).collect::<Result<Vec<_>, _>>()?;
+
+    let mut times: Vec<f64> = Vec::new();
+    for child in loops {
+        let output = child.wait_with_output()?;
+        ensure!(output.status.success(), "the loop of fdatasync failed: {}", output.status);
+        for line in String::from_utf8(output.stdout)?.lines() {
+            times.push(line.parse()?);
+        }
+    }
+
+    times.sort_by(f64::total_cmp);
+    let at = |per_mille: usize| times[times.len() * per_mille / 1000];
+    Ok(SyncTimes { median: at(500), percentile_99: at(990), percentile_99_9: at(999) })
+}
+
+/// Appends and syncs for some seconds, and then prints each time in milliseconds.
+pub fn run_loop(seconds: &str) -> Result<()> {
+    let end = now() + Duration::from_secs(seconds.parse()?);
+    let mut file = tempfile::tempfile()?;
+    let mut times = Vec::new();
+    while times.is_empty() || now() < end {
+        let start = now();
+        file.write_all(&[b'x'; 100])?;
+        file.sync_data()?;
+        times.push(start.elapsed());
+    }
+
+    let mut output = std::io::stdout().lock();
+    for time in times {
+        writeln!(output, "{}", time.as_secs_f64() * 1e3)?;
+    }
+    Ok(())
+}
