@@ -16,6 +16,16 @@ use znodefs_tests::{Background, Ensemble, Mount, Proxy, Server, WireClient, Znod
 
 use crate::{LIMIT, Place, process, processes, wait_until_ended};
 
+/// Creates directories in one transaction. Through a mount, each would wait for its own sync.
+fn create_directories(server: &dyn Server, paths: impl Iterator<Item = String>) {
+    let paths: Vec<_> = paths.collect();
+    let create = |path| {
+        Request::Create(CreateRequest::new(path, None, Acl::open(), CreateMode::Persistent, 0))
+    };
+    let operations = paths.iter().map(String::as_str).map(create).collect();
+    WireClient::connect(&server.address()).multi(operations);
+}
+
 fn read(mount: &Mount, name: &str) -> String {
     fs::read_to_string(mount.join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
@@ -54,11 +64,7 @@ fn open_files_and_directories_continue() {
     let client = || WireClient::connect(&server.address());
     client().create("/d", None);
     // More than one reply to the kernel holds.
-    let paths: Vec<_> = (0..=2000).map(|number| format!("/d/{number}")).collect();
-    let create = |path| {
-        Request::Create(CreateRequest::new(path, None, Acl::open(), CreateMode::Persistent, 0))
-    };
-    client().multi(paths.iter().map(String::as_str).map(create).collect());
+    create_directories(&server, (0..=2000).map(|number| format!("/d/{number}")));
     let mut mount = Mount::of(&server.address(), &[]);
     mount.sh("mkdir member@eph; echo first | tee half removed log; mv log moved").ok();
     let session = read(&mount, "@status/session");
@@ -281,8 +287,12 @@ fn it_works_while_a_follower_hangs() {
 #[test]
 fn a_watch_outlasts_the_pruning_of_thousands_of_names() {
     let server = Znoded::start();
+    create_directories(&server, (1..=4200).map(|number| format!("/{number}")));
     let mut mount = server.mount(&[]);
-    mount.sh("mkdir w; echo {1..4200} | xargs --max-procs 8 --max-args 525 mkdir").ok();
+    mount.sh("mkdir w; stat {1..4200}").ok();
+    let stats = read(&mount, "@status/stats");
+    let inodes = stats.lines().find_map(|line| line.strip_prefix("inodes ")?.parse::<u32>().ok());
+    assert!(inodes > Some(4200), "{stats}");
     let watcher = Background::start(&mount, "exec inotifywait -m -e create --format %f w");
     watcher.wait_for("Watches established.");
     mount.take_over(&[&server.address()]);
