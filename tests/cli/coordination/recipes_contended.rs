@@ -53,12 +53,22 @@ struct Arena {
 }
 
 impl Arena {
-    fn of(replicas: Box<dyn Replicas>, everyday_rounds: usize) -> Arena {
+    fn of_znoded() -> Arena {
+        Arena::of(Box::new(Ensemble::start(3, 0)), 2, &[])
+    }
+
+    /// On a busy machine, an election of ZooKeeper can outlast the default session timeout. That is
+    /// an outage, in which calls fail.
+    fn of_zookeeper() -> Arena {
+        Arena::of(Box::new(ZooKeeperEnsemble::start()), 1, &["-o", "session_timeout=40"])
+    }
+
+    fn of(replicas: Box<dyn Replicas>, everyday_rounds: usize, arguments: &[&str]) -> Arena {
         let random = Random::announced();
         let links: Vec<_> = replicas.connect_string().split(',').map(Proxy::of).collect();
         links.iter().for_each(|link| link.delay(Duration::from_millis(1)));
         let address = links.iter().map(Proxy::address).collect::<Vec<_>>().join(",");
-        let world = Mounted::of(Serving::Several(replicas), &address, MOUNTS, &[]);
+        let world = Mounted::of(Serving::Several(replicas), &address, MOUNTS, arguments);
         for (name, script) in [("section", SECTION), ("reading", READING)] {
             std::fs::write(world.shells.path(name), script).expect("a file of the test");
         }
@@ -182,11 +192,7 @@ fn longest_wait(record: &str) -> usize {
     longest
 }
 
-fn locks_exclude_each_other_without_starvation(
-    replicas: Box<dyn Replicas>,
-    everyday_rounds: usize,
-) {
-    let mut arena = Arena::of(replicas, everyday_rounds);
+fn locks_exclude_each_other_without_starvation(mut arena: Arena) {
     arena.contend("mutex-mkdir.sh $mount/mkdir", false);
     arena.contend("mutex-pid.sh $mount/pid", false);
     arena.contend("mutex-flock.sh $mount/flock", true);
@@ -209,8 +215,7 @@ fn assert_all_before_any(record: &str, first: &str, last: &str) {
     assert!(places(first).last() < places(last).first(), "{first} before {last}: {record}");
 }
 
-fn everybody_meets(replicas: Box<dyn Replicas>, everyday_rounds: usize) {
-    let mut arena = Arena::of(replicas, everyday_rounds);
+fn everybody_meets(mut arena: Arena) {
     for round in 0..arena.rounds.div_ceil(3) {
         // A barrier that opens when all contenders have arrived.
         arena.world.sh("barrier.sh close $mount/barrier").ok();
@@ -252,11 +257,7 @@ fn everybody_meets(replicas: Box<dyn Replicas>, everyday_rounds: usize) {
     eprintln!("{} members were killed", arena.restarts);
 }
 
-fn queues_and_configurations_lose_and_repeat_nothing(
-    replicas: Box<dyn Replicas>,
-    everyday_rounds: usize,
-) {
-    let mut arena = Arena::of(replicas, everyday_rounds);
+fn queues_and_configurations_lose_and_repeat_nothing(mut arena: Arena) {
     let items = 5 * arena.rounds;
     // Half of them put items and half take them, starting with the takers.
     let mut running = arena.start(|number| match number % 2 {
@@ -299,8 +300,7 @@ fn queues_and_configurations_lose_and_repeat_nothing(
     eprintln!("{} members were killed", arena.restarts);
 }
 
-fn all_are_listed(replicas: Box<dyn Replicas>, everyday_rounds: usize) {
-    let mut arena = Arena::of(replicas, everyday_rounds);
+fn all_are_listed(mut arena: Arena) {
     // A group whose members all see each other before the first one leaves, and that is empty at
     // the end.
     let mut running = arena.start(|number| {
@@ -326,10 +326,10 @@ fn all_are_listed(replicas: Box<dyn Replicas>, everyday_rounds: usize) {
 macro_rules! on_both_ensembles {
     ($($name:ident),* $(,)?) => {
         mod znoded {
-            $(#[test] fn $name() { super::$name(Box::new(super::Ensemble::start(3, 0)), 2); })*
+            $(#[test] fn $name() { super::$name(super::Arena::of_znoded()); })*
         }
         mod zookeeper {
-            $(#[test] fn $name() { super::$name(Box::new(super::ZooKeeperEnsemble::start()), 1); })*
+            $(#[test] fn $name() { super::$name(super::Arena::of_zookeeper()); })*
         }
     };
 }
