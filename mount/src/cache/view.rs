@@ -100,6 +100,8 @@ pub(crate) struct KernelView {
     /// The ancestors of watched inodes that the predecessor's inode table lacked. They must be
     /// looked up again.
     unreachable: BTreeSet<String>,
+    /// How many of those are being looked up.
+    revealing: usize,
     options: ViewOptions,
     pub(super) effects: Effects,
     status: StatusWatch,
@@ -139,6 +141,7 @@ impl KernelView {
             forgotten: HashMap::new(),
             last_written: None,
             unreachable: BTreeSet::new(),
+            revealing: 0,
             options,
             effects: Effects::default(),
             status: StatusWatch::Unseen,

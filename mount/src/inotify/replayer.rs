@@ -187,7 +187,8 @@ impl Replayer {
                 // pin the directories.
                 let replaying = self.replaying.read().await;
                 if Box::pin(self.reveal(&*kernel, &directory)).await.is_ok() {
-                    return;
+                    self.cache.lock().advance(ReplayProgress::Revealed);
+                    return self.cache.wake_replayer();
                 }
                 drop(replaying);
                 self.tree.sleep(RETRY_PAUSE).await;

@@ -38,6 +38,8 @@ pub(crate) enum ReplayProgress<'a> {
         is_too_large: bool,
     },
     ComparisonFailed,
+    /// A directory that the predecessor had forgotten was looked up, or no longer exists.
+    Revealed,
 }
 
 impl KernelView {
@@ -64,6 +66,7 @@ impl KernelView {
                 announcer.announced.survey_failed(directory, ticket, is_too_large)
             }
             ReplayProgress::ComparisonFailed => announcer.compare_again(),
+            ReplayProgress::Revealed => self.revealing -= 1,
         }
     }
 

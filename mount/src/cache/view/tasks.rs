@@ -61,6 +61,7 @@ impl KernelView {
             return Some(Task::Relay);
         }
         if let Some(directory) = self.unreachable.pop_first() {
+            self.revealing += 1;
             return Some(Task::Reveal(directory));
         }
         if let Some(directory) = self.attributes.to_relist.pop_first() {
@@ -80,7 +81,9 @@ impl KernelView {
             return Some(Task::Compare);
         }
 
+        // The helper has no path to a directory until those above it are revealed.
         if capacity.replays
+            && self.revealing == 0
             && let Some(batch) = self.announcer.changes.take(batch_max)
         {
             return Some(Task::Replay(batch));

@@ -3,10 +3,11 @@
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::Path;
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use znodefs_tests::{
-    Background, LastRelease, Mount, Server, WireClient, Znoded, binary, wait_until,
+    Background, LastRelease, Mount, Proxy, Server, WireClient, Znoded, binary, wait_until,
 };
 
 use super::{contenders, read};
@@ -88,12 +89,15 @@ fn a_rollback_keeps_locks_fences_files_and_watchers() {
 fn an_upgrade_keeps_a_watch_below_forgotten_directories() {
     let Some(release) = LastRelease::find() else { return };
     let server = Znoded::start();
-    let mut mount = Mount::of_build(&release.binary("znode-mount"), &server.address(), &[]);
+    let link = Proxy::of(&server.address());
+    let mut mount = Mount::of_build(&release.binary("znode-mount"), link.address(), &[]);
     mount.sh("mkdir -p a/b/c").ok();
     let watcher = Background::start(&mount, "exec inotifywait -m -e create --format %f a/b/c");
     watcher.wait_for("Watches established.");
     mount.free_names();
-    mount.take_over_by(&binary("znode-mount"), &[&server.address()]);
+    // The event arrives while the successor still looks the directories up.
+    link.delay(Duration::from_millis(200));
+    mount.take_over_by(&binary("znode-mount"), &[link.address()]);
     WireClient::connect(&server.address()).create("/a/b/c/new", None);
     watcher.wait_for("new");
 }
