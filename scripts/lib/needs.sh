@@ -5,6 +5,12 @@
 # shellcheck disable=SC2034 # scripts/test reads it
 short_tests_that_mount='binary(distribution) | binary(inotify) | binary(locks) | binary(system_calls)'
 
+# Prints what `scripts/test --only` accepts.
+test_programs() {
+    echo unit
+    sed -n '/^\[\[test\]\]/{n; s/^name = "\(.*\)"/\1/p}' tests/Cargo.toml | sort
+}
+
 # Prints the test programs that the profile `short` names.
 short_programs() {
     sed -n '/^\[profile.short\]/,/^$/p' .config/nextest.toml | grep -o 'binary([a-z_]*)' | sed 's/binary(//; s/)//' | sort -u
