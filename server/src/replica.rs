@@ -234,7 +234,6 @@ impl Replica {
             }
             CoreEvent::Requests { connection, writes } => {
                 self.submit_requests(&connection, writes, effects);
-                self.process_held(effects);
             }
             CoreEvent::Disconnected { connection } => self.disconnected(&connection, effects),
             CoreEvent::SnapshotDone(result) => self.snapshot_done(result),

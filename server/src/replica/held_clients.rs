@@ -126,7 +126,6 @@ impl Replica {
             clients += 1;
             resent += self.continue_requests(&connection, effects);
         }
-        self.process_held(effects);
         info!(clients, resent, "kept the connections of clients");
     }
 
@@ -143,7 +142,7 @@ impl Replica {
     /// Sends the pending requests of a connection to the new leader. Returns how many of them the
     /// previous one had lost.
     fn continue_requests(&mut self, connection: &Arc<Connection>, effects: &mut Effects) -> usize {
-        let (lost, unsent) = self.role_state.submitted.continue_after_sync(connection.id);
+        let lost = self.role_state.submitted.continue_after_sync(connection.id);
         let session_id = connection.outbox().session_id;
         let is_local = self.local.open.contains(session_id);
         let database = Arc::clone(&self.database);
@@ -151,7 +150,7 @@ impl Replica {
             let tree = database.tree.read();
             self.send_write(&tree, connection, session_id, is_local, request, effects);
         }
-        self.submit_requests(connection, unsent, effects);
+        self.process_held(connection.id, effects);
         lost.len()
     }
 

@@ -74,8 +74,6 @@ pub(super) struct RoleState {
     /// Clients whose session the leader does not know, until a `sync` confirms that it still leads.
     /// The key is the token of the `sync`.
     rejecting: HashMap<u64, Rejecting>,
-    /// Connections whose `sync` was confirmed, so that later requests can continue.
-    released: Vec<Arc<Connection>>,
     /// When active sessions were last reported to the leader.
     touches_sent_ms: u64,
     /// Whether the leases of its clients need renewals from the leader.
@@ -206,7 +204,6 @@ impl Replica {
         role_state.revalidations.clear();
         role_state.reattaching.clear();
         role_state.rejecting.clear();
-        role_state.released.clear();
         self.metrics.add_outstanding(-(dropped as i64));
         self.by_session.retain(|_, connection| is_kept(connection.id));
         self.by_connection.retain(|connection, _| is_kept(*connection));
@@ -256,8 +253,8 @@ impl Replica {
         }
         for connection in answered {
             self.answer_turns(connection, effects);
+            self.process_held(connection, effects);
         }
-        self.process_held(effects);
     }
 
     /// Sets the key of session passwords, which the first leader of the ensemble has generated.
@@ -300,17 +297,6 @@ impl Replica {
         }
 
         self.end_revoked_sessions(effects);
-        self.process_held(effects);
-    }
-
-    /// Processes requests that waited for a `sync` that is confirmed now.
-    pub(super) fn process_held(&mut self, effects: &mut Effects) {
-        while let Some(connection) = self.role_state.released.pop() {
-            let held = self.role_state.submitted.take_held(connection.id);
-            if !held.is_empty() {
-                self.submit_requests(&connection, held, effects);
-            }
-        }
     }
 
     /// Processes requests of a connection.
@@ -326,64 +312,74 @@ impl Replica {
             return;
         }
 
+        self.role_state.submitted.held(connection.id).extend(requests);
+        self.process_held(connection.id, effects);
+    }
+
+    /// Processes the requests of a connection up to its first unconfirmed `sync`, and asks the
+    /// leader to confirm the others.
+    pub(super) fn process_held(&mut self, id: ConnectionId, effects: &mut Effects) {
+        let Some(connection) = self.by_connection.get(&id).cloned() else { return };
+        if self.held.contains(id) {
+            return;
+        }
+
+        let is_disk_full = self.refuses_writes();
+        let held = self.role_state.submitted.held(id);
+        if is_disk_full {
+            // This replica is the only voter, so it has all commits.
+            held.confirm_all();
+        }
+        let ready = held.take_ready();
+        let has_syncs = held.has_unsent();
+
         let session_id = connection.outbox().session_id;
-        let awaits_leader = self.held.contains(connection.id);
         let database = Arc::clone(&self.database);
         let tree = database.tree.read();
-
-        for request in requests {
-            let role_state = &mut self.role_state;
-            if awaits_leader || role_state.submitted.is_held(connection.id) {
-                role_state.submitted.push(connection.id, Submission::Held(request));
-            } else if request.op_code == OpCode::CloseSession
-                && self.local.open.contains(session_id)
-            {
-                self.close_local_session(connection, session_id, &request);
-            } else if matches!(request.op_code, OpCode::TransferLeader | OpCode::TreeDigest) {
-                self.submit_operator_request(&tree, connection, &request, effects);
-            } else if role_state.role == ServingRole::DiskFull {
-                let origin = Origin::of(connection, &request);
-                let submission = match (request.op_code, sync_record(&request.request.body)) {
-                    (OpCode::Sync, Ok(record)) => {
-                        Submission::Sync { origin, record, confirmed: true }
-                    }
-                    _ => {
-                        let error = ErrorCode::SystemError;
-                        if let Some(audit) = &self.audit {
-                            audit.answered(connection, session_id, &request, Some(error));
-                        }
-                        Submission::Refused(origin, error)
-                    }
-                };
-                role_state.submitted.push(connection.id, submission);
-            } else if request.op_code == OpCode::Sync {
-                self.submit_sync(connection, request, effects);
-            } else {
-                self.submit_write(&tree, connection, session_id, &request, effects);
-            }
+        for request in &ready {
+            self.submit_request(&tree, &connection, session_id, request, effects);
         }
         drop(tree);
 
-        self.answer_turns(connection.id, effects);
+        self.answer_turns(id, effects);
+        if has_syncs {
+            self.send_syncs(&connection, effects);
+        }
     }
 
-    fn submit_sync(
+    /// Processes a request that no unconfirmed `sync` precedes, or a confirmed `sync`.
+    fn submit_request(
         &mut self,
+        tree: &DataTree,
         connection: &Arc<Connection>,
-        request: WriteRequest,
+        session_id: SessionId,
+        request: &WriteRequest,
         effects: &mut Effects,
     ) {
-        let origin = Origin::of(connection, &request);
-        let role_state = &mut self.role_state;
-        let submitted = &mut role_state.submitted;
-        let Ok(record) = sync_record(&request.request.body) else {
-            let refused = Submission::Refused(origin, ErrorCode::MarshallingError);
-            submitted.push(connection.id, refused);
-            return;
-        };
-        let token = self.sync_token(connection);
-        self.role_state.submitted.push_sync(connection.id, origin, record, token);
-        effects.zab.push(zab::Event::Sync { token });
+        let origin = || Origin::of(connection, request);
+        match request.op_code {
+            OpCode::Sync => {
+                let submission = match sync_record(&request.request.body) {
+                    Ok(record) => Submission::Synced(origin(), record),
+                    Err(_) => Submission::Refused(origin(), ErrorCode::MarshallingError),
+                };
+                self.role_state.submitted.push(connection.id, submission);
+            }
+            OpCode::CloseSession if self.local.open.contains(session_id) => {
+                self.close_local_session(connection, session_id, request);
+            }
+            OpCode::TransferLeader | OpCode::TreeDigest => {
+                self.submit_operator_request(tree, connection, request, effects);
+            }
+            _ if self.refuses_writes() => {
+                let error = ErrorCode::SystemError;
+                if let Some(audit) = &self.audit {
+                    audit.answered(connection, session_id, request, Some(error));
+                }
+                self.role_state.submitted.push(connection.id, Submission::Refused(origin(), error));
+            }
+            _ => self.submit_write(tree, connection, session_id, request, effects),
+        }
     }
 
     fn submit_write(
@@ -737,9 +733,8 @@ impl Replica {
         } else {
             match role_state.submitted.take_sync(token) {
                 Some(SyncFor::Request(connection)) => {
-                    role_state.released.extend(role_state.submitted.confirm(connection));
-                    self.answer_turns(connection, effects);
-                    self.process_held(effects);
+                    role_state.submitted.confirm(connection);
+                    self.process_held(connection, effects);
                 }
                 Some(SyncFor::Move(connection)) => self.answer_before_move(connection, effects),
                 None => {}
@@ -752,7 +747,6 @@ impl Replica {
         let turn = self.role_state.submitted.take_turn(connection)?;
         if let ReadyReply::Synced(origin, _) = &turn {
             origin.connection.outbox().is_settled = true;
-            self.role_state.released.push(Arc::clone(&origin.connection));
         }
         Some(turn)
     }

@@ -1,8 +1,7 @@
 //! The requests of this replica's clients that wait for an answer, in order for each connection:
-//! those that become transactions, and those that wait for an earlier `sync`. No I/O.
-//!
-//! A request waits until the `sync` before it is confirmed: a write could otherwise be applied
-//! first, and a read between the two would see the write that it precedes.
+//! those that become transactions, and those that are [held](held) for a `sync` or a leader. No I/O.
+
+mod held;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,6 +10,7 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 use znodefs::{ErrorCode, SessionId};
 
+use self::held::HeldRequests;
 use super::sessions::moves::MOVE;
 use crate::shared::connection::{Connection, ConnectionId, Identities};
 use crate::shared::core_event::WriteRequest;
@@ -60,7 +60,7 @@ pub(super) enum MoveStage {
 /// The purpose of a `sync`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SyncFor {
-    /// The client of this connection has sent a `sync` request.
+    /// The client of this connection has sent `sync` requests.
     Request(ConnectionId),
     /// Confirms the session of this connection, so that its connect request can be answered before
     /// the session move commits.
@@ -84,20 +84,14 @@ pub(super) enum WaitingClient {
 #[derive(Debug)]
 pub(super) enum Submission {
     Write(WaitingClient),
-    /// A `sync` with the record of its reply.
-    Sync {
-        origin: Origin,
-        record: Bytes,
-        confirmed: bool,
-    },
+    /// A confirmed `sync` with the record of its reply.
+    Synced(Origin, Bytes),
     /// A request with the record of its reply, which waits for its turn.
     Answered(Origin, Bytes),
     /// A request that fails when its turn comes.
     Refused(Origin, ErrorCode),
     /// The end of a local session.
     CloseLocal(Origin),
-    /// A request that waits for an earlier `sync`, or for a leader.
-    Held(WriteRequest),
 }
 
 /// A request that can be answered now.
@@ -116,9 +110,9 @@ pub(super) enum ReadyReply {
 #[derive(Debug, Default)]
 struct ConnectionQueue {
     submissions: VecDeque<Submission>,
+    /// The requests after the submissions.
+    held: HeldRequests,
     moving: Option<Move>,
-    /// Whether a `sync` is unconfirmed. There is never more than one.
-    syncs: bool,
     /// The identities that were last sent to the leader.
     identities_sent: Option<Identities>,
 }
@@ -137,18 +131,9 @@ impl SubmittedRequests {
         self.queues.entry(connection).or_default().submissions.push_back(submission);
     }
 
-    /// Appends a `sync` to the queue of a connection.
-    pub(crate) fn push_sync(
-        &mut self,
-        connection: ConnectionId,
-        origin: Origin,
-        record: Bytes,
-        token: u64,
-    ) {
-        let queue = self.queues.entry(connection).or_default();
-        queue.submissions.push_back(Submission::Sync { origin, record, confirmed: false });
-        queue.syncs = true;
-        self.expect_sync(token, SyncFor::Request(connection));
+    /// Returns the requests of a connection that wait for a `sync` or for a leader.
+    pub(crate) fn held(&mut self, connection: ConnectionId) -> &mut HeldRequests {
+        &mut self.queues.entry(connection).or_default().held
     }
 
     /// Records the purpose of a `sync` that is sent to the leader.
@@ -203,20 +188,11 @@ impl SubmittedRequests {
         self.last_token
     }
 
-    /// Returns whether the next request of a connection must wait for a `sync`.
-    pub(crate) fn is_held(&self, connection: ConnectionId) -> bool {
-        self.queues.get(&connection).is_some_and(|queue| queue.syncs)
-    }
-
-    /// Marks the `sync` of a connection as completed, and returns the connection.
-    pub(crate) fn confirm(&mut self, connection: ConnectionId) -> Option<Arc<Connection>> {
-        let queue = self.queues.get_mut(&connection)?;
-        queue.syncs = false;
-        queue.submissions.iter_mut().rev().find_map(|submission| {
-            let Submission::Sync { origin, confirmed, .. } = submission else { return None };
-            *confirmed = true;
-            Some(Arc::clone(&origin.connection))
-        })
+    /// Confirms the syncs of a connection's oldest message, unless the connection is gone.
+    pub(crate) fn confirm(&mut self, connection: ConnectionId) {
+        if let Some(queue) = self.queues.get_mut(&connection) {
+            queue.held.confirm_oldest();
+        }
     }
 
     /// Takes the client that waits for the transaction of request `xid`, or 0 for a new session.
@@ -251,31 +227,14 @@ impl SubmittedRequests {
         if queue.moving.as_ref().is_some_and(|moving| moving.stage == MoveStage::Gated) {
             return None;
         }
-        let submission = queue.submissions.pop_front_if(|submission| match submission {
-            Submission::Sync { confirmed, .. } => *confirmed,
-            Submission::Answered(..) | Submission::Refused(..) | Submission::CloseLocal(_) => true,
-            Submission::Write(_) | Submission::Held(_) => false,
-        });
-        match submission? {
-            Submission::Sync { origin, record, .. } => Some(ReadyReply::Synced(origin, record)),
+        let is_ready = |submission: &mut Submission| !matches!(submission, Submission::Write(_));
+        match queue.submissions.pop_front_if(is_ready)? {
+            Submission::Synced(origin, record) => Some(ReadyReply::Synced(origin, record)),
             Submission::Answered(origin, record) => Some(ReadyReply::Answered(origin, record)),
             Submission::Refused(origin, error) => Some(ReadyReply::Refused(origin, error)),
             Submission::CloseLocal(origin) => Some(ReadyReply::CloseLocal(origin)),
-            Submission::Write(_) | Submission::Held(_) => None,
+            Submission::Write(_) => None,
         }
-    }
-
-    /// Takes the requests that waited for a confirmed `sync`.
-    pub(crate) fn take_held(&mut self, connection: ConnectionId) -> Vec<WriteRequest> {
-        let Some(queue) = self.queues.get_mut(&connection) else { return Vec::new() };
-        let mut held = Vec::new();
-        let is_released =
-            |last: &mut Submission| !queue.syncs && matches!(last, Submission::Held(_));
-        while let Some(Submission::Held(request)) = queue.submissions.pop_back_if(is_released) {
-            held.push(request);
-        }
-        held.reverse();
-        held
     }
 
     /// Refuses everything that waits: the disk is full. Returns the connections that can be
@@ -284,7 +243,6 @@ impl SubmittedRequests {
         let mut without_session = Vec::new();
         self.syncs.clear();
         for queue in self.queues.values_mut() {
-            queue.syncs = false;
             without_session.extend(queue.moving.take().map(|moving| moving.client.connection));
             let waiting = std::mem::take(&mut queue.submissions);
             queue.submissions = waiting
@@ -298,9 +256,6 @@ impl SubmittedRequests {
                         None
                     }
                     Submission::Write(WaitingClient::Upgrade(_)) => None,
-                    Submission::Sync { origin, record, .. } => {
-                        Some(Submission::Sync { origin, record, confirmed: true })
-                    }
                     other => Some(other),
                 })
                 .collect();
@@ -339,27 +294,15 @@ impl SubmittedRequests {
     }
 
     /// Resumes a connection's queue after this replica's `sync` with a new leader, which also
-    /// completes a pending `sync` of the client. Returns the writes to retry, and takes the
-    /// requests that were never sent.
-    pub(crate) fn continue_after_sync(
-        &mut self,
-        connection: ConnectionId,
-    ) -> (Vec<WriteRequest>, Vec<WriteRequest>) {
-        let (mut lost, mut unsent) = (Vec::new(), Vec::new());
-        let Some(queue) = self.queues.get_mut(&connection) else { return (lost, unsent) };
-        queue.syncs = false;
-        queue.submissions.retain_mut(|submission| {
-            match submission {
-                Submission::Write(WaitingClient::ForTxn(origin)) => {
-                    lost.push(origin.request.clone())
-                }
-                Submission::Sync { confirmed, .. } => *confirmed = true,
-                Submission::Held(request) => unsent.push(request.clone()),
-                _ => {}
-            }
-            !matches!(submission, Submission::Held(_))
+    /// confirms the syncs that the old one has not answered. Returns the writes to retry.
+    pub(crate) fn continue_after_sync(&mut self, connection: ConnectionId) -> Vec<WriteRequest> {
+        let Some(queue) = self.queues.get_mut(&connection) else { return Vec::new() };
+        queue.held.confirm_sent();
+        let lost = queue.submissions.iter().filter_map(|submission| match submission {
+            Submission::Write(WaitingClient::ForTxn(origin)) => Some(origin.request.clone()),
+            _ => None,
         });
-        (lost, unsent)
+        lost.collect()
     }
 }
 
@@ -369,7 +312,7 @@ impl ConnectionQueue {
             Submission::Write(waiting) => matches!(waiting, WaitingClient::ForTxn(_)),
             _ => true,
         };
-        self.submissions.iter().filter(is_request).count()
+        self.submissions.iter().filter(is_request).count() + self.held.len()
     }
 }
 
@@ -389,8 +332,12 @@ mod tests {
         Origin { connection, request: request(xid) }
     }
 
-    fn held(xid: i32) -> Submission {
-        Submission::Held(request(xid))
+    fn sync(xid: i32) -> WriteRequest {
+        WriteRequest { op_code: OpCode::Sync, ..request(xid) }
+    }
+
+    fn xids(requests: impl IntoIterator<Item = WriteRequest>) -> Vec<i32> {
+        requests.into_iter().map(|write| write.request.xid).collect()
     }
 
     fn request(xid: i32) -> WriteRequest {
@@ -401,16 +348,10 @@ mod tests {
     }
 
     #[test]
-    fn requests_after_a_sync_wait_until_it_is_confirmed() {
+    fn a_confirmed_sync_is_answered_after_the_write_before_it() {
         let mut submitted = SubmittedRequests::default();
         submitted.push(CONNECTION, Submission::Write(WaitingClient::ForTxn(origin(1))));
-        submitted.push_sync(CONNECTION, origin(2), Bytes::new(), 9);
-        assert!(submitted.is_held(CONNECTION));
-        submitted.push(CONNECTION, held(3));
-        assert!(submitted.take_held(CONNECTION).is_empty());
-        assert_eq!(submitted.take_sync(9), Some(SyncFor::Request(CONNECTION)));
-        assert!(submitted.confirm(CONNECTION).is_some());
-        assert_eq!(submitted.take_held(CONNECTION).len(), 1);
+        submitted.push(CONNECTION, Submission::Synced(origin(2), Bytes::new()));
         assert!(submitted.take_turn(CONNECTION).is_none(), "the write comes first");
 
         assert!(
@@ -419,7 +360,6 @@ mod tests {
         );
         assert!(submitted.take_write(CONNECTION, SESSION, 1).is_some());
         assert!(matches!(submitted.take_turn(CONNECTION), Some(ReadyReply::Synced(..))));
-        assert!(!submitted.is_held(CONNECTION));
     }
 
     #[test]
@@ -444,27 +384,26 @@ mod tests {
         for xid in [1, 2] {
             submitted.push(CONNECTION, Submission::Write(WaitingClient::ForTxn(origin(xid))));
         }
-        submitted.push_sync(CONNECTION, origin(3), Bytes::new(), 9);
-        submitted.push(CONNECTION, held(4));
-        submitted.push(ConnectionId(2), held(1));
+        submitted.held(CONNECTION).extend(vec![sync(3), request(4)]);
+        assert!(submitted.held(CONNECTION).begin_message(1));
+        submitted.held(CONNECTION).extend(vec![sync(5)]);
+        submitted.held(ConnectionId(2)).extend(vec![sync(1)]);
         assert_eq!(submitted.leave_leader(|connection| connection == CONNECTION), 1);
         assert!(submitted.take_write(CONNECTION, SESSION, 1).is_some());
-        let (lost, unsent) = submitted.continue_after_sync(CONNECTION);
-        let xids = |all: &[WriteRequest]| Vec::from_iter(all.iter().map(|one| one.request.xid));
-        assert_eq!([xids(&lost), xids(&unsent)], [[2], [4]]);
+        assert_eq!(xids(submitted.continue_after_sync(CONNECTION)), [2]);
+        assert_eq!(xids(submitted.held(CONNECTION).take_ready()), [3, 4]);
+        assert!(submitted.held(CONNECTION).begin_message(1), "the last sync needs a message");
         assert!(submitted.identities_to_send(CONNECTION, &identities).is_some());
         assert!(submitted.take_write(CONNECTION, SESSION, 2).is_some());
-        assert!(matches!(submitted.take_turn(CONNECTION), Some(ReadyReply::Synced(..))));
     }
 
     #[test]
     fn removing_a_connection_discards_its_pending_requests() {
         let mut submitted = SubmittedRequests::default();
         submitted.push(CONNECTION, Submission::Write(WaitingClient::ForTxn(origin(1))));
-        submitted.push_sync(CONNECTION, origin(2), Bytes::new(), 9);
-        submitted.push(CONNECTION, held(3));
+        submitted.held(CONNECTION).extend(vec![sync(2), request(3)]);
         assert_eq!(submitted.remove(CONNECTION), 3);
-        assert!(submitted.confirm(CONNECTION).is_none());
+        assert_eq!(submitted.held(CONNECTION).len(), 0);
         assert!(submitted.take_write(CONNECTION, SESSION, 1).is_none());
     }
 }

@@ -1,5 +1,6 @@
 //! Unit tests of the core, without threads, sockets and disks.
 
+mod syncs;
 mod time;
 
 use std::sync::Arc;

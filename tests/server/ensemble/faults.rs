@@ -1,6 +1,7 @@
 //! An ensemble while members, disks and links fail.
 
 mod come_and_go;
+mod distant_follower;
 mod failover;
 mod frozen_disk;
 mod frozen_member;

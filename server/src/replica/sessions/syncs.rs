@@ -13,15 +13,23 @@
 //!
 //! Otherwise its token is the ID of its session, and the leader does not wait for proposals. It
 //! knows no local session, so such a `sync` also covers the writes of the client's previous one.
+//!
+//! The syncs that a connection has sent since its last message to the leader share the next one.
 
 use znodefs::SessionId;
+use znodefs_core::zab;
 
-use crate::replica::Replica;
+use crate::replica::submitted::SyncFor;
+use crate::replica::{Effects, Replica};
 use crate::shared::connection::Connection;
 
 /// `sync` tokens below this are serial numbers, and the others are session IDs, whose high bits
 /// hold the server ID and a timestamp.
 const SESSION_TOKEN_MIN: u64 = 1 << 48;
+
+/// The number of unanswered messages for the syncs of one connection. It bounds what the leader keeps
+/// for a client.
+const MESSAGES_IN_FLIGHT_MAX: usize = 16;
 
 /// Returns the token that names a session, unless it could be taken for a serial number.
 pub(super) fn token_of(session_id: SessionId) -> Option<u64> {
@@ -29,11 +37,25 @@ pub(super) fn token_of(session_id: SessionId) -> Option<u64> {
 }
 
 impl Replica {
-    /// Returns the token for a client's `sync`.
-    pub(in crate::replica) fn sync_token(&mut self, connection: &Connection) -> u64 {
+    /// Asks the leader to confirm the syncs of a connection that have no message yet.
+    pub(in crate::replica) fn send_syncs(
+        &mut self,
+        connection: &Connection,
+        effects: &mut Effects,
+    ) {
         let outbox = connection.outbox();
-        let token = token_of(outbox.session_id).filter(|_| outbox.is_settled);
-        token.unwrap_or_else(|| self.role_state.submitted.next_token())
+        let session_token = token_of(outbox.session_id).filter(|_| outbox.is_settled);
+        drop(outbox);
+
+        // A second serial number would wait for more proposals than the first, whose answer settles
+        // the connection.
+        let in_flight_max = if session_token.is_some() { MESSAGES_IN_FLIGHT_MAX } else { 1 };
+        let submitted = &mut self.role_state.submitted;
+        if submitted.held(connection.id).begin_message(in_flight_max) {
+            let token = session_token.unwrap_or_else(|| submitted.next_token());
+            submitted.expect_sync(token, SyncFor::Request(connection.id));
+            effects.zab.push(zab::Event::Sync { token });
+        }
     }
 
     /// Leader: renews the session that the token of a `sync` names. Returns false unless it is open.
