@@ -53,6 +53,7 @@ fn invariants_hold_for_a_fixed_set_of_seeds() {
         total.writes,
         total.reads,
         total.syncs,
+        total.pipelined_syncs,
         total.events_heard,
         total.watches_restored,
         total.sessions_moved,
@@ -115,7 +116,7 @@ fn one_seed_is_one_run() {
 }
 
 /// The mutations of replicas that a few short runs detect.
-const EARLY: [Mutation; 9] = [
+const EARLY: [Mutation; 10] = [
     Mutation::Core(CoreMutation::AckBeforeFsync),
     Mutation::Core(CoreMutation::CommitOnMinority),
     Mutation::Core(CoreMutation::ReuseEpoch),
@@ -125,6 +126,7 @@ const EARLY: [Mutation; 9] = [
     Mutation::Core(CoreMutation::PatienceFromElection),
     Mutation::ReadOvertakesWrite,
     Mutation::ReadOnlyAcknowledgesWrites,
+    Mutation::SyncSharesEarlierAnswer,
 ];
 
 fn assert_caught(mutation: Mutation, seeds: u64, limits: Limits) {

@@ -80,6 +80,8 @@ pub struct Client {
     pub silent_until: u64,
     /// It only pings before this time, like the holder of a lock.
     pub idle_until: u64,
+    /// The number of its next actions that follow each other within a round trip, and send syncs.
+    pub pipelined: usize,
     /// Whether it has ended.
     pub gone: bool,
 }
@@ -101,6 +103,7 @@ impl Client {
             could_write_us: 0,
             silent_until: 0,
             idle_until: 0,
+            pipelined: 0,
             gone: false,
         }
     }
@@ -128,9 +131,15 @@ impl World {
     /// Sends a request.
     pub fn ask(&mut self, client: usize, ask: ClientRequest) {
         let participant = self.participant(client);
-        let (now, floor) = (self.agenda.now(), self.invariants.requests.observed);
+        let now = self.agenda.now();
+        let floor = match ask {
+            ClientRequest::Sync => self.invariants.order.last(),
+            _ => self.invariants.requests.observed,
+        };
         let state = &mut self.clients[client];
         let Some(link) = &mut state.link else { return };
+        let follows_sync = link.asked.iter().any(|asked| asked.ask == ClientRequest::Sync);
+        self.counts.pipelined_syncs += u64::from(follows_sync && ask == ClientRequest::Sync);
         let number = match ask {
             ClientRequest::Ping => xid::PING,
             _ => {
@@ -158,7 +167,10 @@ impl World {
 
     /// Makes a client perform a random action.
     pub fn client_acts(&mut self, client: usize) {
-        let delay = self.client_random.around(self.plan.client_mean_us);
+        let pipelines = self.clients[client].pipelined > 0;
+        self.clients[client].pipelined -= usize::from(pipelines);
+        let mean_us = if pipelines { self.plan.latency.max_us } else { self.plan.client_mean_us };
+        let delay = self.client_random.around(mean_us);
         self.agenda.schedule_in(delay, Happening::Client { client });
         let leaves = matches!(self.phase, Phase::Leaving { .. } | Phase::Done);
         let state = &self.clients[client];
@@ -168,6 +180,9 @@ impl World {
         }
         if self.is_alone(client) {
             return self.acts_alone(client);
+        }
+        if pipelines {
+            return self.pipeline_syncs(client);
         }
         match self.client_random.below(400) {
             0..=3 => return self.drop_link(client),
@@ -192,6 +207,7 @@ impl World {
                 let ask = self.some_request(client);
                 return self.ask(client, ask);
             }
+            14..=21 => self.clients[client].pipelined = 2 + self.client_random.below(12),
             _ => {}
         }
         let count = if self.client_random.one_in(4) { self.client_random.between(2, 5) } else { 1 };
@@ -203,6 +219,17 @@ impl World {
             if let Some(read) = read {
                 self.ask(client, read);
             }
+        }
+    }
+
+    /// Sends syncs among other requests, like a program that renews many leases while it works.
+    fn pipeline_syncs(&mut self, client: usize) {
+        // Some bursts exceed the messages that a connection may have in flight.
+        let count = if self.client_random.one_in(20) { 24 } else { 1 };
+        for _ in 0..count {
+            self.ask(client, ClientRequest::Sync);
+            let ask = self.some_request(client);
+            self.ask(client, ask);
         }
     }
 

@@ -9,6 +9,7 @@ use znodefs_server::harness::{CoreEvent, FatalError, LinkEvent, LogReading, Memb
 
 use super::invariants::violation;
 use super::member_io::{Action, Seen};
+use super::mutation::Mutation;
 use super::plan::Plan;
 use super::world::{Happening, World};
 
@@ -63,7 +64,8 @@ impl World {
                 let delay = self.network.delay_between(node, to, &mut self.random);
                 self.agenda.schedule_in(delay, Happening::Connect { from: node, life, to });
             }
-            Action::Send { payload, .. } if self.loses_message(&payload) => {}
+            Action::Send { connection, payload }
+                if self.loses_message(node, connection, &payload) => {}
             Action::Send { connection, payload } => self.send(node, connection, &payload),
             Action::Disconnect(connection) => self.disconnect(node, connection),
             Action::SendSnapshot(transfer) => {
@@ -96,8 +98,14 @@ impl World {
         }
     }
 
-    fn loses_message(&self, payload: &[u8]) -> bool {
-        self.plan.mutation.is_some_and(|mutation| mutation.loses_message(payload))
+    fn loses_message(&mut self, node: usize, connection: u64, payload: &[u8]) -> bool {
+        match self.plan.mutation {
+            Some(Mutation::SyncSharesEarlierAnswer) => {
+                let learner = self.nodes[node].process.as_mut().filter(|process| !process.leads);
+                learner.is_some_and(|process| process.shared_syncs.withholds(connection, payload))
+            }
+            other => other.is_some_and(|mutation| mutation.loses_message(payload)),
+        }
     }
 
     fn see(&mut self, node: usize, seen: Seen) {

@@ -1,6 +1,9 @@
 //! Mutations: deliberate bugs that the simulator must detect. Those of the state machines are
 //! [`CoreMutation`]s. The others are injected here, where the simulator is the environment of a
-//! replica: its disks, and the code between a client's connection and the replica.
+//! replica: its disks, its messages to other members, and the code between a client's connection
+//! and the replica.
+
+use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use znodefs::wire::{ConnectRequest, Decoder, Encode, OpCode, put_frame, take_frame, xid};
@@ -36,6 +39,8 @@ listed! {
         /// A learner answers its clients without knowing that the leader hears of their sessions, and
         /// a disconnect arrives after the whole backlog.
         NoLeases,
+        /// A learner confirms a `sync` with the answer to a message that had left before it arrived.
+        SyncSharesEarlierAnswer,
     } and {
         /// One of a state machine.
         Core(CoreMutation),
@@ -133,4 +138,36 @@ impl Mutation {
         replies.append(&mut events);
         *bytes = replies;
     }
+}
+
+/// The unanswered SYNC messages of a learner with [`Mutation::SyncSharesEarlierAnswer`], by
+/// connection and payload, each with the number of syncs that wait for it.
+#[derive(Default)]
+pub struct SharedSyncs(BTreeMap<(u64, Vec<u8>), usize>);
+
+impl SharedSyncs {
+    /// Returns whether a message is withheld, because it is a SYNC and an equal one is in flight.
+    pub fn withholds(&mut self, connection: u64, payload: &[u8]) -> bool {
+        if !is_sync(payload) {
+            return false;
+        }
+        let waiting = self.0.entry((connection, payload.to_vec())).or_default();
+        *waiting += 1;
+        *waiting > 1
+    }
+
+    /// Returns how often a message of the leader is delivered. An answer equals its question.
+    pub fn copies(&mut self, connection: u64, payload: &[u8]) -> usize {
+        if self.0.is_empty() {
+            return 1;
+        }
+        self.0.remove(&(connection, payload.to_vec())).unwrap_or(1)
+    }
+}
+
+fn is_sync(payload: &[u8]) -> bool {
+    let encode = |token| Driver::encode_packet(&Packet::Sync { token }).expect("a valid packet");
+    let (one, other) = (encode(0), encode(u64::MAX));
+    let before_token = one.iter().zip(&other).take_while(|(one, other)| one == other).count();
+    payload.starts_with(&one[..before_token])
 }

@@ -14,6 +14,7 @@ use znodefs_server::harness::{
 use super::clock::NodeClock;
 use super::invariants::recovered::{Found, look_at};
 use super::member_io::SimulatedIo;
+use super::mutation::SharedSyncs;
 use super::plan::Plan;
 use super::queues::Outgoing;
 use crate::crash_point::CrashPoint;
@@ -65,6 +66,7 @@ pub struct Process {
     pub busy_until: u64,
     pub snapshot: Option<SnapshotTask>,
     pub queues: BTreeMap<u64, Outgoing>,
+    pub shared_syncs: SharedSyncs,
     pub clients: BTreeMap<usize, Served>,
     /// When the next turn of the driver is scheduled.
     pub turn_at: u64,
@@ -242,6 +244,7 @@ impl Node {
             busy_until: 0,
             snapshot: None,
             queues: BTreeMap::new(),
+            shared_syncs: SharedSyncs::default(),
             clients: BTreeMap::new(),
             turn_at: u64::MAX,
             serving: false,

@@ -47,6 +47,7 @@ counts!(
     failures,
     reads,
     syncs,
+    pipelined_syncs,
     watches_restored,
     moved_writes,
     sessions_moved,

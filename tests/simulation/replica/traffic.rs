@@ -53,7 +53,10 @@ impl World {
             return self.serve(node, life, connection);
         }
         let connection = connection as u64;
-        self.tell(node, MemberEvent::Port(PortEvent::Message { connection, payload }));
+        let copies = process.shared_syncs.copies(connection, &payload);
+        for payload in std::iter::repeat_n(payload, copies) {
+            self.tell(node, MemberEvent::Port(PortEvent::Message { connection, payload }));
+        }
     }
 
     /// Connects a member to another's quorum port.

@@ -296,7 +296,7 @@ impl World {
                 requests.give_up(session_id, asked.xid);
                 if answer.is_ok() && zxid < asked.floor {
                     let detail = format!("client {client}: {asked:?} answered at {zxid}");
-                    return violation("a sync shows all that was seen before it", detail);
+                    return violation("a sync shows all that was committed before it", detail);
                 }
                 Ok(())
             }

@@ -72,7 +72,7 @@ pub enum ClientRequest {
 pub struct PendingRequest {
     pub xid: i32,
     pub ask: ClientRequest,
-    /// The newest state that any client had seen when it was sent.
+    /// The newest state that any client had seen when it was sent. For a `sync`, the last commit.
     pub floor: Zxid,
     pub sent_us: u64,
 }
