@@ -116,7 +116,7 @@ fn one_seed_is_one_run() {
 }
 
 /// The mutations of replicas that a few short runs detect.
-const EARLY: [Mutation; 10] = [
+const EARLY: [Mutation; 9] = [
     Mutation::Core(CoreMutation::AckBeforeFsync),
     Mutation::Core(CoreMutation::CommitOnMinority),
     Mutation::Core(CoreMutation::ReuseEpoch),
@@ -126,7 +126,6 @@ const EARLY: [Mutation; 10] = [
     Mutation::Core(CoreMutation::PatienceFromElection),
     Mutation::ReadOvertakesWrite,
     Mutation::ReadOnlyAcknowledgesWrites,
-    Mutation::SyncSharesEarlierAnswer,
 ];
 
 fn assert_caught(mutation: Mutation, seeds: u64, limits: Limits) {
@@ -139,6 +138,14 @@ fn mutations_are_caught() {
     for mutation in EARLY {
         assert_caught(mutation, 20, SHORT);
     }
+}
+
+#[test]
+fn a_sync_that_is_confirmed_too_early_is_caught() {
+    let mutation = Some(Mutation::SyncSharesEarlierAnswer);
+    let found = (0..20).find_map(|seed| run(seed, mutation, SHORT, Detail::Nothing).violation);
+    let invariant = found.map(|violation| violation.invariant);
+    assert_eq!(invariant, Some("a sync shows all that was committed before it"));
 }
 
 #[test]

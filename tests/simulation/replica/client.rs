@@ -184,10 +184,12 @@ impl World {
         if pipelines {
             return self.pipeline_syncs(client);
         }
+        let may_hang =
+            self.plan.limits.faults > 0 && !self.is_healed() && self.plan.margins.is_none();
         match self.client_random.below(400) {
             0..=3 => return self.drop_link(client),
             4..=9 => return self.move_on(client),
-            10..=11 if !self.is_healed() && self.plan.margins.is_none() => {
+            10..=11 if may_hang => {
                 // The process hangs, and its session may expire.
                 let time = self.client_random.between(100_000, 2 * self.plan.session_us_max());
                 self.clients[client].silent_until = self.agenda.now() + time;
