@@ -5,6 +5,7 @@ mod large_values;
 mod metadata;
 mod quota;
 mod reaching;
+mod rm;
 mod round_trip;
 mod subtrees;
 mod txn;

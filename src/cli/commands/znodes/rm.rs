@@ -1,15 +1,17 @@
 //! `znode rm`: deletes znodes.
 
+mod batch;
+
 use std::io::{IsTerminal, Write};
 
 use znodefs::ErrorCode;
-use znodefs::client::{Client, Operations};
+use znodefs::client::Client;
 use znodefs::program::log;
 
+use self::batch::{Removed, Remover};
 use crate::cli::arguments::parse_path_below_root;
 use crate::cli::failure::Failure;
 use crate::cli::output::shell_word;
-use crate::cli::tree::remove::remove_subtree;
 
 /// The number of deletions between progress updates.
 const PROGRESS_STEP: usize = 1000;
@@ -40,23 +42,20 @@ pub struct RmCommand {
 impl RmCommand {
     /// Deletes each znode, even if others fail.
     pub async fn run(self, client: &Client) -> Result<(), Failure> {
+        let RmCommand { paths, recursive, version, force } = self;
         let mut result = Ok(());
-        for path in &self.paths {
-            let removed = match self.recursive {
-                true => remove_subtree(client, path, print_progress).await,
-                false => client.delete(path, self.version).await.map_err(|e| (path.clone(), e)),
-            };
-            match removed {
-                Err((_, error)) if self.force && error.code() == Some(ErrorCode::NoNode) => {}
-                Err((failed, error)) => {
-                    let failure = Failure::operation(&failed, error, |code| hint(&failed, code));
-                    if let Err(earlier) = std::mem::replace(&mut result, Err(failure)) {
-                        let _ = Failure::report(earlier);
-                    }
+        let report = |removed: Removed| match removed {
+            Err((_, error)) if force && error.code() == Some(ErrorCode::NoNode) => {}
+            Err((failed, error)) => {
+                let failure = Failure::operation(&failed, error, |code| hint(&failed, code));
+                if let Err(earlier) = std::mem::replace(&mut result, Err(failure)) {
+                    let _ = Failure::report(earlier);
                 }
-                Ok(()) => {}
             }
-        }
+            Ok(()) => {}
+        };
+        let remover = Remover { client, recursive, version, progress: print_progress };
+        remover.remove_all(&paths, report).await;
         result
     }
 }
