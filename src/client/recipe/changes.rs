@@ -18,7 +18,7 @@ use super::subtree::{WINDOW, is_marker};
 use crate::wire::{EventType, Request, WatchedEvent};
 use crate::{Client, Error, ErrorCode, OpCode, PendingResponse, SessionState, Zxid, path};
 pub(super) use inbox::Inboxes;
-use inbox::{Input, Subscription, ZnodeState};
+use inbox::{Input, Missed, Subscription, ZnodeState};
 pub use watched_tree::ChangeKind;
 use watched_tree::{TreeChange, WatchedTree};
 
@@ -77,7 +77,8 @@ impl TreeChange {
 /// open, and remembers the path of each znode.
 ///
 /// After an outage, or if the reader falls 10,000 events behind, it compares all znodes and reports
-/// the differences. It ends after its first error. An expiry is an error unless the client
+/// the differences. These include what an offline restore has undone, so zxids can decrease. It
+/// ends after its first error. An expiry is an error unless the client
 /// [renews](crate::ClientOptions::renew_session) its session.
 ///
 /// Streams share the client's persistent watches: do not add or remove one on the same path. Before
@@ -101,11 +102,10 @@ pub struct Changes {
     to_compare: Vec<String>,
     /// The comparison's requests in flight, with their paths.
     comparing: HashMap<u64, String>,
-    /// Requests in flight for the zxid of a change whose event had none.
+    /// Requests in flight for the zxid of a change whose event may not have told it.
     zxid_requests: HashMap<u64, String>,
     /// Events were dropped during the comparison in progress.
     must_compare_again: bool,
-    is_ready: bool,
     outage: Option<ConnectionOutage>,
 }
 
@@ -156,7 +156,6 @@ impl Changes {
             comparing: HashMap::new(),
             zxid_requests: HashMap::new(),
             must_compare_again: false,
-            is_ready: false,
             outage: None,
         };
         stream.start_comparison();
@@ -214,8 +213,7 @@ impl Changes {
             }
             Input::Event(event) => {
                 let change = self.tree.event(&event, self.last_zxid);
-                let exists = event.event_type != EventType::NodeDeleted;
-                if event.zxid.is_none() && change.is_some() && exists {
+                if change.is_some() && self.needs_stat(&event) {
                     let request = Request::Exists { path: &event.path, watch: false };
                     let request_id = self.submit(&request);
                     self.zxid_requests.insert(request_id, event.path);
@@ -223,7 +221,7 @@ impl Changes {
                 self.items.extend(change.map(TreeChange::into_item));
             }
             Input::State(state, at) => self.state_changed(state, at),
-            Input::Overflow { has_missed_state } => self.overflowed(has_missed_state),
+            Input::Overflow(missed) => self.overflowed(missed),
             Input::Reply { request_id, zxid, result } => {
                 self.last_zxid = self.last_zxid.max(zxid);
                 if let Some(path) = self.zxid_requests.remove(&request_id) {
@@ -249,6 +247,17 @@ impl Changes {
             && self.tree.knows(&event.path)
     }
 
+    /// Returns whether an event may not tell the zxids of its znode. With roles, which need TLS, the
+    /// zxid of a creation can be that of the ACL that has made an older znode readable. After an
+    /// expiry, that znode would look like one from a backup.
+    fn needs_stat(&self, event: &WatchedEvent) -> bool {
+        match event.event_type {
+            EventType::NodeDeleted => false,
+            EventType::NodeCreated if self.subscription.client.tls().is_some() => true,
+            _ => event.zxid.is_none(),
+        }
+    }
+
     /// Returns whether a znode is a marker of a mount that only a watch of `/zookeeper` shows.
     fn hides(&self, znode: &str) -> bool {
         self.path == "/" && is_marker(&self.subscription.client, znode)
@@ -265,7 +274,7 @@ impl Changes {
             // Unreadable znodes send no events either.
             Err(ErrorCode::NoAuth) if path != self.path => Vec::new(),
             // It was closed again right after it was opened.
-            Err(ErrorCode::NoAuth) if self.is_ready && self.outage.is_none() => Vec::new(),
+            Err(ErrorCode::NoAuth) if self.tree.is_complete() && self.outage.is_none() => Vec::new(),
             // A state change follows and starts another comparison.
             Err(ErrorCode::SessionExpired | ErrorCode::SessionMoved) => return Ok(()),
             Err(code) => {
@@ -292,11 +301,7 @@ impl Changes {
                 // A connection lost during the comparison belongs to the same outage.
                 self.outage.get_or_insert(ConnectionOutage::new(at));
             }
-            SessionState::Expired => {
-                if let Some(outage) = &mut self.outage {
-                    outage.is_new_session = true;
-                }
-            }
+            SessionState::Expired => self.session_expired(),
             SessionState::Connected => {
                 if let Some(outage) = &mut self.outage {
                     outage.duration = at - outage.since;
@@ -308,9 +313,19 @@ impl Changes {
         }
     }
 
-    fn overflowed(&mut self, has_missed_state: bool) {
+    fn session_expired(&mut self) {
+        self.tree.session_expired();
+        if let Some(outage) = &mut self.outage {
+            outage.is_new_session = true;
+        }
+    }
+
+    fn overflowed(&mut self, missed: Missed) {
         self.outage.get_or_insert(ConnectionOutage::new(Instant::now()));
-        if has_missed_state || !self.is_recursive || self.comparing.is_empty() {
+        if missed == Missed::Expiry {
+            self.session_expired();
+        }
+        if missed != Missed::Event || !self.is_recursive || self.comparing.is_empty() {
             return self.start_comparison();
         }
         // If it started again now, a reader that is always slow would never reach some znodes.
@@ -353,7 +368,7 @@ impl Changes {
             let ConnectionOutage { duration: outage, is_new_session, changes, .. } = outage;
             self.items.push_back(WatchItem::CaughtUp { outage, is_new_session, changes });
         }
-        if !std::mem::replace(&mut self.is_ready, true) {
+        if self.tree.comparison_finished() {
             self.items.push_back(WatchItem::Ready(self.watched_since));
         }
     }

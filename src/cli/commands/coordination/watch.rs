@@ -24,7 +24,8 @@ use crate::cli::watch::watched_tree::ChangeKind;
 /// Prints one line for each change: its type, the path and the transaction ID, separated by tabs.
 /// The watch survives lost connections and expired sessions. Servers do not replay changes made
 /// during an outage, so znode compares all watched znodes afterwards and prints what it finds; of
-/// several changes to a znode, only the result. Outages are reported on standard error.
+/// several changes to a znode, only the result. That includes what an offline restore has undone,
+/// so transaction IDs can decrease. Outages are reported on standard error.
 ///
 /// With --exec, runs a command after each burst of changes instead. Runs do not overlap: changes
 /// made while the command is running cause another run.

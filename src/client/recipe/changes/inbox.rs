@@ -29,9 +29,16 @@ pub(super) enum Input {
         result: ZnodeState,
     },
     /// Events were dropped from here until this was read, and so were changes of the state.
-    Overflow {
-        has_missed_state: bool,
-    },
+    Overflow(Missed),
+}
+
+/// The most important of the inputs that a full inbox has dropped.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Missed {
+    #[default]
+    Event,
+    State,
+    Expiry,
 }
 
 /// The inboxes of a client, by the ID of the request that has set their watch.
@@ -47,7 +54,7 @@ struct Inbox {
     is_unbounded: bool,
     /// An [`Input::Overflow`] is waiting.
     has_overflowed: bool,
-    has_missed_state: bool,
+    missed: Missed,
     /// The last event was that of a child, and was passed on as a change of the children.
     has_reported_child: bool,
     inputs: VecDeque<Input>,
@@ -153,11 +160,14 @@ impl Inbox {
         let is_full = self.inputs.len() >= BACKLOG_MAX && !self.is_unbounded;
         if is_full && !self.has_overflowed && !matches!(input, Input::Reply { .. }) {
             self.has_overflowed = true;
-            self.inputs.push_back(Input::Overflow { has_missed_state: false });
+            self.inputs.push_back(Input::Overflow(Missed::Event));
         }
         match input {
             Input::Event(_) if self.has_overflowed => {}
-            Input::State(..) if self.has_overflowed => self.has_missed_state = true,
+            Input::State(SessionState::Expired, _) if self.has_overflowed => {
+                self.missed = Missed::Expiry;
+            }
+            Input::State(..) if self.has_overflowed => self.missed = self.missed.max(Missed::State),
             // Only the reader's own requests cause replies.
             input => self.inputs.push_back(input),
         }
@@ -216,10 +226,9 @@ impl Subscription {
 
     pub(super) fn poll_input(&self, context: &Context<'_>) -> Poll<Input> {
         self.with_inbox(|inbox| match inbox.inputs.pop_front() {
-            Some(Input::Overflow { .. }) => {
+            Some(Input::Overflow(_)) => {
                 inbox.has_overflowed = false;
-                let has_missed_state = std::mem::take(&mut inbox.has_missed_state);
-                Poll::Ready(Input::Overflow { has_missed_state })
+                Poll::Ready(Input::Overflow(std::mem::take(&mut inbox.missed)))
             }
             Some(input) => Poll::Ready(input),
             None => {

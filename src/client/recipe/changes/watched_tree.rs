@@ -5,6 +5,9 @@
 //! Events and replies must be passed in the order in which the server sent them. The server sends
 //! an event before any reply that shows its change, so a znode that appears in a reply without an
 //! event was created during an outage.
+//!
+//! Within a session, only a higher zxid is a change: events can carry a later one than the stat. An
+//! offline restore brings lower ones back, and ends every session.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -17,9 +20,9 @@ use crate::{Stat, Zxid, path};
 pub enum ChangeKind {
     /// Existed before the watch was set.
     Present,
-    /// The znode was created.
+    /// The znode was created, or a restore has brought it back.
     Created,
-    /// The data was set.
+    /// The data was set, or a restore has reset it.
     Changed,
     /// A child was created or deleted. The stream of a subtree reports the child instead.
     Children,
@@ -73,12 +76,38 @@ pub(super) struct WatchedTree {
     watched_since: Zxid,
     /// Sorted by [`key`].
     nodes: BTreeMap<String, KnownZxids>,
+    /// The first comparison has finished.
+    is_complete: bool,
+    /// The session has expired since the last comparison.
+    may_be_restored: bool,
 }
 
 impl WatchedTree {
     /// Creates an empty tree. `watched_since` is the last transaction before the watch was set.
     pub(super) fn new(is_recursive: bool, watched_since: Zxid) -> WatchedTree {
-        WatchedTree { is_recursive, watched_since, nodes: BTreeMap::new() }
+        WatchedTree {
+            is_recursive,
+            watched_since,
+            nodes: BTreeMap::new(),
+            is_complete: false,
+            may_be_restored: false,
+        }
+    }
+
+    /// Makes lower zxids count as changes, until the next comparison has finished.
+    pub(super) fn session_expired(&mut self) {
+        self.may_be_restored = true;
+    }
+
+    /// Notes that every znode was compared. Returns whether that was the first time.
+    pub(super) fn comparison_finished(&mut self) -> bool {
+        self.may_be_restored = false;
+        !std::mem::replace(&mut self.is_complete, true)
+    }
+
+    /// Returns whether the first comparison has finished.
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_complete
     }
 
     /// Returns whether a znode was reported, and its deletion was not.
@@ -116,8 +145,8 @@ impl WatchedTree {
         Some(TreeChange { kind, path: event.path.clone(), zxid: event.zxid })
     }
 
-    /// Sets the zxids of a znode after an event without a zxid. All changes in `stat` are reported
-    /// already.
+    /// Sets the zxids of a znode after an event that did not tell them. All changes in `stat` are
+    /// reported already.
     pub(super) fn confirm(&mut self, path: &str, stat: &Stat) {
         *self.known(path) = KnownZxids::of(stat);
     }
@@ -135,25 +164,26 @@ impl WatchedTree {
         stat: &Stat,
         children: &[String],
     ) -> Vec<TreeChange> {
+        let change = |kind, zxid| TreeChange { kind, path: path.to_string(), zxid: Some(zxid) };
         let mut changes = Vec::new();
         match self.nodes.get(&key(path)).copied() {
-            None => changes.push(self.appeared(path, stat)),
-            Some(known) if known.czxid != UNKNOWN && known.czxid < stat.czxid => {
+            None if self.was_present(stat) => changes.push(change(ChangeKind::Present, stat.mzxid)),
+            None => changes.push(change(ChangeKind::Created, stat.czxid)),
+            Some(known) if self.has_changed(known.czxid, stat.czxid) => {
                 self.remove_subtree(path, &mut changes);
-                changes.push(self.appeared(path, stat));
+                changes.push(change(ChangeKind::Created, stat.czxid));
             }
             Some(known) => {
-                let newer = |kind, known: Zxid, now: Zxid| {
-                    let change = || TreeChange { kind, path: path.to_string(), zxid: Some(now) };
-                    (known != UNKNOWN && known < now).then(change)
-                };
-                changes.extend(newer(ChangeKind::Changed, known.mzxid, stat.mzxid));
-                if !self.is_recursive {
-                    changes.extend(newer(ChangeKind::Children, known.pzxid, stat.pzxid));
+                if self.has_changed(known.mzxid, stat.mzxid) {
+                    changes.push(change(ChangeKind::Changed, stat.mzxid));
                 }
-                self.nodes.insert(key(path), KnownZxids::of(stat));
+                if !self.is_recursive && self.has_changed(known.pzxid, stat.pzxid) {
+                    changes.push(change(ChangeKind::Children, stat.pzxid));
+                }
             }
         }
+        self.nodes.insert(key(path), KnownZxids::of(stat));
+
         if self.is_recursive {
             for deleted in self.missing_children(path, children) {
                 self.remove_subtree(&deleted, &mut changes);
@@ -169,12 +199,14 @@ impl WatchedTree {
         changes
     }
 
-    fn appeared(&mut self, path: &str, stat: &Stat) -> TreeChange {
-        self.nodes.insert(key(path), KnownZxids::of(stat));
-        let existed = stat.czxid <= self.watched_since;
-        let kind = if existed { ChangeKind::Present } else { ChangeKind::Created };
-        let zxid = if existed { stat.mzxid } else { stat.czxid };
-        TreeChange { kind, path: path.to_string(), zxid: Some(zxid) }
+    fn has_changed(&self, known: Zxid, now: Zxid) -> bool {
+        known != UNKNOWN && if self.may_be_restored { now != known } else { now > known }
+    }
+
+    /// Returns whether a znode that was not reported yet has existed since the watch was set.
+    fn was_present(&self, stat: &Stat) -> bool {
+        let has_come_back = self.is_complete && self.may_be_restored;
+        stat.czxid <= self.watched_since && !has_come_back
     }
 
     /// Returns the known children of a znode that are missing from `children`.
