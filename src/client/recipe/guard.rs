@@ -128,11 +128,21 @@ impl LockGuard {
 
     /// Releases the lock, and waits for the reply. If the connection is lost or the future is
     /// dropped, the release continues in the background. Does nothing if the session has ended.
+    ///
+    /// A refusal of the servers is only logged. [`try_release`](Self::try_release) returns it.
     pub async fn release(self) {
+        let _ = self.try_release().await;
+    }
+
+    /// Like [`release`](Self::release), and fails if the lock may still be held.
+    ///
+    /// After an [outage](Error::is_outage), the release continues in the background. After any other
+    /// error, such as a changed ACL, the lock stays held: [close](Client::close) the client to end it.
+    pub async fn try_release(self) -> Result<(), Error> {
         let LockGuard { holder, status, release, .. } = self;
         drop(status);
         release.disarm();
-        lock::leave(&holder.service, holder.ticket).await;
+        lock::try_leave(&holder.service, holder.ticket).await
     }
 
     /// Returns the newest lease, for a supervisor with a timer of its own.

@@ -547,12 +547,23 @@ pub async fn leave<S>(service: &S, ticket: LockTicket)
 where
     S: Operations + Clone + Send + Sync + 'static,
 {
-    let first = try_leave(service, &ticket);
+    // A refusal is logged.
+    let _ = try_leave(service, ticket).await;
+}
+
+/// Like [`leave`], and returns the result of the first attempt.
+pub(super) async fn try_leave<S>(service: &S, ticket: LockTicket) -> Result<(), Error>
+where
+    S: Operations + Clone + Send + Sync + 'static,
+{
+    let first = delete_contender(service, &ticket);
     let service = service.clone();
     let retries = Cleanup::new(|| keep_leaving(service, ticket));
-    if first.await {
+    let result = first.await;
+    if !must_retry(&result) {
         retries.disarm();
     }
+    result
 }
 
 /// Returns the cleanup for a contender. The drop itself sends the deletion, so that the session's
@@ -562,9 +573,9 @@ where
     S: Operations + Send + Sync + 'static,
 {
     Cleanup::new(|| {
-        let first = try_leave(&service, &ticket);
+        let first = delete_contender(&service, &ticket);
         async {
-            if !first.await {
+            if must_retry(&first.await) {
                 keep_leaving(service, ticket).await;
             }
         }
@@ -572,28 +583,31 @@ where
 }
 
 async fn keep_leaving(service: impl Operations, ticket: LockTicket) {
-    while !try_leave(&service, &ticket).await {
+    while must_retry(&delete_contender(&service, &ticket).await) {
         service.sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Sends the deletion of a contender at once. Returns false if the caller must retry.
-fn try_leave<S: Operations>(
+fn must_retry(deletion: &Result<(), Error>) -> bool {
+    deletion.as_ref().is_err_and(Error::is_outage)
+}
+
+/// Sends the deletion of a contender at once. Succeeds also if it or its session has ended before.
+fn delete_contender<S: Operations>(
     service: &S,
     ticket: &LockTicket,
-) -> impl Future<Output = bool> + Send + use<S> {
+) -> impl Future<Output = Result<(), Error>> + Send + use<S> {
     let contender = ticket.contender.clone();
     let deleted =
         (service.session_id() == ticket.session).then(|| service.delete(&contender, None));
     async move {
-        let Some(deleted) = deleted else { return true };
-        match deleted.await {
-            Ok(()) | Err(Error::SessionExpired | Error::Closed) => true,
-            Err(error) if error.code() == Some(ErrorCode::NoNode) => true,
-            Err(error) if error.is_outage() => false,
+        let Some(deleted) = deleted else { return Ok(()) };
+        match if_exists(deleted.await) {
+            Ok(_) | Err(Error::SessionExpired | Error::Closed) => Ok(()),
+            Err(error) if error.is_outage() => Err(error),
             Err(error) => {
                 tracing::error!(path = %contender, %error, "cannot release lock");
-                true
+                Err(error)
             }
         }
     }

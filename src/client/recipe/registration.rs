@@ -114,7 +114,7 @@ impl IntoFuture for RegistrationRequest {
 #[must_use = "dropping the registration deletes its znode"]
 pub struct Registration {
     status: watch::Receiver<MemberStatus>,
-    task: JoinHandle<()>,
+    task: JoinHandle<Result<(), Error>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -140,10 +140,18 @@ impl Registration {
 
     /// Deletes the znode, and waits until that is done or the session has ended, also through an
     /// outage. If the future is dropped, the deletion continues in the background.
+    ///
+    /// A refusal of the servers is only logged. [`try_release`](Self::try_release) returns it.
     pub async fn release(self) {
+        let _ = self.try_release().await;
+    }
+
+    /// Like [`release`](Self::release), and fails if the servers refuse the deletion. The znode then
+    /// stays until the session ends.
+    pub async fn try_release(self) -> Result<(), Error> {
         drop(self.status);
-        // Fails only when the runtime shuts down.
-        let _ = self.task.await;
+        // The task fails only when the runtime shuts down.
+        self.task.await.unwrap_or(Err(Error::Closed))
     }
 }
 
@@ -171,7 +179,7 @@ struct OwnZnode {
 }
 
 impl Member {
-    async fn run(mut self, status: watch::Sender<MemberStatus>) {
+    async fn run(mut self, status: watch::Sender<MemberStatus>) -> Result<(), Error> {
         tokio::select! {
             biased;
             () = status.closed() => {}
@@ -180,12 +188,14 @@ impl Member {
 
         while let Err(error) = self.delete().await {
             if let Err(error) = self.request.client.before_retry(error).await {
-                if !self.request.client.has_ended() {
-                    tracing::error!(path = %self.request.path, %error, "cannot end registration");
+                if self.request.client.has_ended() {
+                    break;
                 }
-                return;
+                tracing::error!(path = %self.request.path, %error, "cannot end registration");
+                return Err(error);
             }
         }
+        Ok(())
     }
 
     /// Creates the znode, and again in each new session.
