@@ -32,6 +32,8 @@ pub struct LockAttempt<'a> {
     pub path: &'a str,
     pub mode: LockMode,
     pub limit: usize,
+    /// Whether a missing znode of the lock is created as a container.
+    pub is_container: bool,
     /// Shown to users who ask who holds the lock.
     pub identifier: String,
     /// How long to wait; zero makes one attempt, `None` waits without limit.
@@ -134,6 +136,7 @@ impl LockAttempt<'_> {
             LockMode::Exclusive => request.with_max_holders(self.limit),
             LockMode::Shared => request.shared(),
         };
+        let request = if self.is_container { request.in_container() } else { request };
         match deadline {
             Some(deadline) => request.with_max_wait(deadline - Instant::now()),
             None => request,

@@ -27,6 +27,7 @@ impl Client {
             name: holder_name(&std::env::args_os().next().unwrap_or_default()),
             holders: 1,
             max_wait: None,
+            is_container: false,
         }
     }
 
@@ -51,6 +52,7 @@ pub struct LockRequest {
     name: String,
     holders: usize,
     max_wait: Option<Duration>,
+    is_container: bool,
 }
 
 impl LockRequest {
@@ -78,6 +80,15 @@ impl LockRequest {
     #[doc(alias = "semaphore")]
     pub fn with_max_holders(self, holders: usize) -> LockRequest {
         LockRequest { holders, ..self }
+    }
+
+    /// Creates the lock's znode, if it is missing, as a container: the servers delete it some time
+    /// after the last contender has left. Without this, every path that was ever locked keeps a
+    /// znode. Missing parents stay in both cases.
+    ///
+    /// Do not share such a lock with kazoo, whose `Lock` creates the znode only before its first use.
+    pub fn in_container(self) -> LockRequest {
+        LockRequest { is_container: true, ..self }
     }
 
     fn validate(&self) -> Result<(), RecipeError> {
@@ -131,12 +142,13 @@ impl LockRequest {
         let events = service.hubs().events.clone();
         let queue_at = |path| LockQueue::new(limited.clone(), events, path, self.name.clone());
         let queue = if self.is_file {
-            queue_at(place::queue_of_file(self.client.chroot(), &self.path)).in_container()
+            queue_at(place::queue_of_file(self.client.chroot(), &self.path))
         } else if let Some(objection) = place::objection(limited, &self.client, &self.path).await? {
             return Err(RecipeError::Refused(objection));
         } else {
             queue_at(self.path.clone()).with_limit(self.holders)
         };
+        let queue = if self.is_file || self.is_container { queue.in_container() } else { queue };
 
         let path = self.path.clone();
         match queue.attempt(self.mode, limited.due()).await {

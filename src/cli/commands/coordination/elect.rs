@@ -68,6 +68,7 @@ impl ElectCommand {
             path: &self.path,
             mode: LockMode::Exclusive,
             limit: 1,
+            is_container: false,
             identifier: self.name.clone().unwrap_or_else(|| default_identifier(&self.command)),
             max_wait: None,
         };

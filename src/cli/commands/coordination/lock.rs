@@ -77,6 +77,10 @@ pub struct LockCommand {
     #[arg(long, value_name = "N", default_value = "1", conflicts_with = "shared")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
+    /// Create PATH as a container, which the servers delete when the lock is no longer in use (not
+    /// for a lock that kazoo shares)
+    #[arg(long)]
+    container: bool,
     /// Release the lock when the command itself exits, even if it leaves processes running
     #[arg(short = 'o', long)]
     close: bool,
@@ -113,6 +117,7 @@ impl LockCommand {
             path: &self.path,
             mode: if self.shared { LockMode::Shared } else { LockMode::Exclusive },
             limit: self.limit as usize,
+            is_container: self.container,
             identifier: self.name.clone().unwrap_or_else(|| default_identifier(&self.command)),
             max_wait: if self.nonblock { Some(Duration::ZERO) } else { self.wait },
         };
