@@ -11,11 +11,12 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
 use znodefs::ErrorCode;
-use znodefs::client::{Client, Delivery};
+use znodefs::client::{Client, Delivery, Sink};
 use znodefs::recipe::lease::Renewal;
 use znodefs::recipe::{
     LockError, LockGuard, LockMode, LockRequest, RecipeError, boot_time, holder_name,
 };
+use znodefs::wire::Response;
 
 use super::child::{ChildCommand, ChildExit, CommandLine};
 use super::signals::Signals;
@@ -23,6 +24,7 @@ use super::sleep_until;
 use super::watchdog::{Escalation, Watchdog};
 use crate::cli::connector::{Connector, close};
 use crate::cli::failure::{Failure, print_message};
+use crate::cli::tree::locks::is_mixed;
 
 /// Extra time after the deadline for the last answer to arrive.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
@@ -96,8 +98,8 @@ impl LockAttempt<'_> {
                 close(&old).await;
             }
             let client = match reacquire {
-                false => self.connector.open(|_: Delivery<'_>| {}, false).await?,
-                true => self.connector.reopen(|_: Delivery<'_>| {}).await?,
+                false => self.connector.open(self.warn_of_curator(), false).await?,
+                true => self.connector.reopen(self.warn_of_curator()).await?,
             };
             // The queue finds a contender whose creation was not confirmed.
             client.abandon_writes_on_slow_servers();
@@ -126,6 +128,22 @@ impl LockAttempt<'_> {
                     return Err(Failure::failed(LockError::ContenderDeleted { path }.to_string()));
                 }
                 Err(error) => return Err(Failure::failed(error.to_string())),
+            }
+        }
+    }
+
+    /// Returns a sink that warns once if Curator uses the same queue. It reads the listings that the
+    /// lock requests anyway, which are the only ones of the session.
+    fn warn_of_curator(&self) -> impl Sink + use<> {
+        let mut unwarned = Some(self.path.to_string());
+        move |delivery: Delivery<'_>| {
+            if let Delivery::Reply { result: Ok(Response::Children { names, .. }), .. } = delivery
+                && let Some(path) = unwarned.take_if(|_| is_mixed(names.iter().map(String::as_str)))
+            {
+                print_message(&format!(
+                    "{path}: Curator also uses this path: its locks and those of znode do not \
+                     exclude each other (give each its own path)"
+                ));
             }
         }
     }

@@ -81,7 +81,7 @@ pub async fn find(client: &Client, top: &str) -> Result<Locks, (String, Error)> 
     for (mut walk, is_optional) in [(below, false), (files, true)] {
         loop {
             match walk.next().await {
-                Ok(Some(visit)) if may_be_claim(&visit.stat) => {
+                Ok(Some(visit)) if may_be_claim(&visit.path, &visit.stat) => {
                     candidates.push(visit.path);
                 }
                 Ok(Some(_)) => {}
@@ -102,18 +102,35 @@ pub async fn find(client: &Client, top: &str) -> Result<Locks, (String, Error)> 
 }
 
 /// Returns whether a znode may hold a lock or wait for one. Only its data and ACL tell for sure.
-pub fn may_be_claim(stat: &Stat) -> bool {
-    stat.ephemeral_owner.0 != 0
+/// kazoo's contenders can be persistent.
+pub fn may_be_claim(znode: &str, stat: &Stat) -> bool {
+    stat.ephemeral_owner.0 != 0 || contender(path::name(znode)).is_some()
 }
 
 /// Parses the name of a contender of znodefs, kazoo or Curator.
 fn contender(name: &str) -> Option<Contender<'_>> {
-    Contender::parse(name).or_else(|| {
-        let rest = name.strip_prefix("_c_")?;
-        let prefix = rest.trim_end_matches(|digit: char| digit.is_ascii_digit());
-        let (_, mode) = CURATOR_MARKERS.iter().find(|(marker, _)| prefix.ends_with(marker))?;
-        Some(Contender { name, mode: *mode, counter: rest[prefix.len()..].parse().ok()? })
-    })
+    Contender::parse(name).or_else(|| curator_contender(name))
+}
+
+fn curator_contender(name: &str) -> Option<Contender<'_>> {
+    let rest = name.strip_prefix("_c_")?;
+    let prefix = rest.trim_end_matches(|digit: char| digit.is_ascii_digit());
+    let (_, mode) = CURATOR_MARKERS.iter().find(|(marker, _)| prefix.ends_with(marker))?;
+    Some(Contender { name, mode: *mode, counter: rest[prefix.len()..].parse().ok()? })
+}
+
+/// Returns whether the children of a queue include contenders of Curator, and also of znodefs or
+/// kazoo. Those do not wait for Curator's.
+pub fn is_mixed<'a>(mut names: impl Iterator<Item = &'a str> + Clone) -> bool {
+    names.clone().any(|name| curator_contender(name).is_some())
+        && names.any(|name| Contender::parse(name).is_some())
+}
+
+/// Returns the paths of the locks whose queue [is mixed](is_mixed). `claims` must be sorted by path.
+pub fn mixed_queues(claims: &[Claim]) -> impl Iterator<Item = &str> {
+    let queues = claims.chunk_by(|one, other| (&one.path, one.kind) == (&other.path, other.kind));
+    let mixed = queues.filter(|queue| is_mixed(queue.iter().map(|claim| path::name(&claim.znode))));
+    mixed.map(|queue| queue[0].path.as_str())
 }
 
 /// Returns the claims among the znodes that [`may_be_claim`] has accepted, by path and in the order

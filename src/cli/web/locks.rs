@@ -137,7 +137,7 @@ impl Candidates {
     ) -> Result<Option<Vec<Claim>>, (String, Error)> {
         let ask = |path: &&String| client.stat(path, false);
         pipeline(&self.unchecked, ask, |path, reply| match reply {
-            Ok(stat) if locks::may_be_claim(&stat) => {
+            Ok(stat) if locks::may_be_claim(path, &stat) => {
                 self.have_changed |= self.paths.insert(path.clone());
                 Ok(())
             }

@@ -8,9 +8,9 @@ use znodefs::client::{Client, Error};
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;
 use crate::cli::ensemble_status::hosts;
-use crate::cli::failure::Failure;
-use crate::cli::output::{format_json, print_line, print_table};
-use crate::cli::tree::locks::breaking::{self, Ending};
+use crate::cli::failure::{Failure, print_message};
+use crate::cli::output::{format_json, print_line, print_table, shell_word};
+use crate::cli::tree::locks::breaking::{self, Ending, Holders};
 use crate::cli::tree::locks::{self, Claim, ClaimRow};
 
 /// Show who holds each lock and who waits, or break a lock
@@ -33,13 +33,17 @@ Columns:
             file:  the same for a file that was created exclusively, or a symbolic link
   STATE     holds or waits; broken after --break
   SINCE     when the client asked for the lock
+  SESSION   0x0 if the znode is persistent, as with kazoo's ephemeral=False
   OWNER     usually HOST:PID:PROGRAM. If the client has stored none, the address of its session if
             the servers have cons in 4lw.commands.whitelist; otherwise its HOST, or -
   HOST      only for superusers: the name in the session's certificate, or else its address
 
 --break fails if it ends no holder. Of a lock with --limit, it ends the oldest one. Of a path with the
 kinds flock and file, it ends the flock. The holder's files in a lock directory end with the lock.
-kazoo and Curator do not notice that their lock is broken, so stop such a holder first.")]
+kazoo and Curator do not notice that their lock is broken, so stop such a holder first.
+--break deletes no persistent contender, and prints the 'znode rm' command that does.
+
+Curator does not exclude znode and kazoo. If they share a queue, a warning says so.")]
 pub struct LocksCommand {
     /// Top of the subtree to search
     #[arg(value_parser = parse_path, default_value = "/")]
@@ -70,7 +74,7 @@ impl LocksCommand {
         let found = connector.with_root_session(async |client| {
             let are_named = hosts::are_named(client);
             let (mut claims, outcome) = match self.breaks {
-                true => (self.holders(client, &top).await?, Ok(())),
+                true => (self.holders(client, &top, connector).await?, Ok(())),
                 false => list(client, &top).await?,
             };
 
@@ -84,19 +88,47 @@ impl LocksCommand {
         let (claims, outcome) = found.await?;
 
         self.print(&claims, connector)?;
+        for queue in locks::mixed_queues(&claims) {
+            print_message(&format!(
+                "{}: mixed queue: Curator and znode or kazoo do not exclude each other, so a \
+                 contender that is listed as waiting may hold the lock (give each its own path)",
+                connector.path_in_chroot(queue)
+            ));
+        }
         outcome
     }
 
-    async fn holders(&self, client: &Client, lock: &str) -> Result<Vec<Claim>, Failure> {
-        let holders = breaking::holders(client, lock).await.map_err(|error| self.failure(error))?;
-        if holders.is_empty() {
+    /// Returns the holders to end, and reports those that stay.
+    async fn holders(
+        &self,
+        client: &Client,
+        lock: &str,
+        connector: &Connector<'_>,
+    ) -> Result<Vec<Claim>, Failure> {
+        let Holders { breakable, persistent } =
+            breaking::holders(client, lock).await.map_err(|error| self.failure(error))?;
+        if !persistent.is_empty() {
+            let znodes = persistent.iter().map(|znode| shell_word(connector.path_in_chroot(znode)));
+            let message = format!(
+                "{}: held by a persistent znode, which --break does not delete (stop its holder, \
+                 then run: znode rm {})",
+                self.path,
+                znodes.collect::<Vec<_>>().join(" ")
+            );
+            if breakable.is_empty() {
+                return Err(Failure::failed(message));
+            }
+            print_message(&message);
+        }
+
+        if breakable.is_empty() {
             return Err(Failure::failed(format!(
                 "{}: no lock is held at exactly this path (see 'znode locks'; a lock that looks like \
                  any other znode, such as a plain mkdir outside a lock area, needs 'znode rm')",
                 self.path
             )));
         }
-        Ok(holders)
+        Ok(breakable)
     }
 
     async fn end_all(&self, client: &Client, holders: Vec<Claim>) -> Result<Claims, Failure> {

@@ -24,8 +24,15 @@ pub enum Ending {
     Contains(String),
 }
 
+/// The holders of one lock.
+pub struct Holders {
+    pub breakable: Vec<Claim>,
+    /// The znodes of the contenders that hold the lock without a session, and are never deleted.
+    pub persistent: Vec<String>,
+}
+
 /// Returns the holders of exactly this lock.
-pub async fn holders(client: &Client, lock: &str) -> Result<Vec<Claim>, Error> {
+pub async fn holders(client: &Client, lock: &str) -> Result<Holders, Error> {
     // Curator's queue `locks` tells which lease of a semaphore still waits.
     let semaphore = lock.strip_suffix("/leases").map(|parent| format!("{parent}/locks"));
     let queues = [lock.into(), queue_of_file(None, lock)].into_iter().chain(semaphore);
@@ -48,14 +55,16 @@ pub async fn holders(client: &Client, lock: &str) -> Result<Vec<Claim>, Error> {
 
     let mut claims = read_claims(client, candidates).await.map_err(|(_, error)| error)?;
     let created = found.as_ref().map(|found| found.stat.czxid);
-    claims.retain(|claim| claim.holds && claim.path == lock && claim.session.0 != 0);
+    claims.retain(|claim| claim.holds && claim.path == lock);
+    let persistent = claims.extract_if(.., |claim| claim.session.0 == 0);
+    let persistent = persistent.filter(is_contender).map(|claim| claim.znode).collect();
     claims.retain(|claim| is_contender(claim) || Some(claim.czxid) == created);
     claims.extend(found.and_then(|found| ttl_lock(lock, &found)));
     // A file under `flock` stays, even if it was created like a lock file, as `cp` does.
     if claims.iter().any(is_contender) {
         claims.retain(is_contender);
     }
-    Ok(claims)
+    Ok(Holders { breakable: claims, persistent })
 }
 
 fn is_contender(claim: &Claim) -> bool {
