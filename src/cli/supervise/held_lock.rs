@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use nix::unistd::Pid;
 use tokio::time::Instant;
 use znodefs::ErrorCode;
 use znodefs::client::{Client, Delivery, Sink};
@@ -19,6 +20,7 @@ use znodefs::recipe::{
 use znodefs::wire::Response;
 
 use super::child::{ChildCommand, ChildExit, CommandLine};
+use super::process_tree::describe;
 use super::signals::Signals;
 use super::sleep_until;
 use super::watchdog::{Escalation, Watchdog};
@@ -209,6 +211,7 @@ impl HeldLock {
         let watchdog = Arc::new(watchdog);
         child.set_watchdog(watchdog.clone());
         let (mut is_lost, mut reported) = (false, Escalation::None);
+        let mut named = Vec::new();
         let exit = loop {
             tokio::select! {
                 exit = child.wait(signals, main_process_only) => break exit,
@@ -218,7 +221,10 @@ impl HeldLock {
                     let path = &self.path;
                     print_message(&format!("{path}: lock lost: {reason}; killing the command"));
                 }
-                () = watchdog.escalated() => self.report(&watchdog, &mut reported, is_lost),
+                () = watchdog.escalated() => {
+                    self.report(&watchdog, &mut reported, is_lost);
+                    self.report_unkillable(watchdog.unkillable(), &mut named);
+                }
             }
         };
         self.report(&watchdog, &mut reported, is_lost);
@@ -265,6 +271,22 @@ impl HeldLock {
             Escalation::Killed => print_message(&format!("{reason}: killing the command")),
             Escalation::None => {}
         }
+    }
+
+    /// Names the processes that survive SIGKILL. Does so again only after all `named` ones have
+    /// exited, since a script may start new ones all the time.
+    fn report_unkillable(&self, unkillable: Vec<Pid>, named: &mut Vec<Pid>) {
+        if unkillable.is_empty() || unkillable.iter().any(|pid| named.contains(pid)) {
+            return;
+        }
+        let processes: Vec<_> = unkillable.iter().copied().map(describe).collect();
+        print_message(&format!(
+            "{}: cannot kill process {}: operation not permitted; the command may run beside the \
+             next holder (kill it as root; next time, put sudo before znode, not before the command)",
+            self.path,
+            processes.join(", ")
+        ));
+        *named = unkillable;
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use nix::errno::Errno;
 use nix::sys::prctl::get_child_subreaper;
 use nix::sys::signal::{Signal, kill, killpg};
-use nix::sys::wait::{Id, WaitPidFlag, waitid};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::{Pid, getpid};
 use procfs_core::FromRead;
 use procfs_core::process::Stat;
@@ -42,12 +42,29 @@ impl ProcessTree {
     }
 
     /// Kills all processes found now. Repeat it until none is running: a process that is being
-    /// forked may be missed.
-    pub fn kill(&self) {
+    /// forked may be missed. Returns those that this user may not signal, as after sudo(8).
+    pub fn kill(&self) -> Vec<Pid> {
         self.signal_group(Signal::SIGKILL);
-        for pid in self.running() {
-            let _ = kill(pid, Signal::SIGKILL);
+        let mut running = self.running();
+        // With hidepid, /proc does not show the processes of other users.
+        if running.is_empty() && is_running_child(self.group) {
+            running.push(self.group);
         }
+        running.retain(|pid| kill(*pid, Signal::SIGKILL) == Err(Errno::EPERM));
+        running
+    }
+}
+
+fn is_running_child(pid: Pid) -> bool {
+    let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+    waitid(Id::Pid(pid), flags) == Ok(WaitStatus::StillAlive)
+}
+
+/// Returns `PID (PROGRAM)`, or only the PID if /proc does not show the process.
+pub fn describe(pid: Pid) -> String {
+    match Stat::from_file(format!("/proc/{pid}/stat")) {
+        Ok(stat) => format!("{pid} ({})", stat.comm),
+        Err(_) => pid.to_string(),
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{self, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
+use nix::unistd::Pid;
 use tokio::sync::Notify;
 use znodefs::recipe::boot_time;
 use znodefs::recipe::lease::Lease;
@@ -44,6 +45,8 @@ struct WatchdogShared {
 struct WatchdogState {
     lease: Lease,
     escalation: Escalation,
+    /// The processes for which the last SIGKILL was refused.
+    unkillable: Vec<Pid>,
     /// The command has exited.
     is_finished: bool,
 }
@@ -52,8 +55,12 @@ impl Watchdog {
     /// Watches a command that runs under `lease`.
     pub fn start(processes: ProcessTree, lease: Lease) -> std::io::Result<Watchdog> {
         let timer = TimerFd::new(timerfd::ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC)?;
-        let state =
-            Mutex::new(WatchdogState { lease, escalation: Escalation::None, is_finished: false });
+        let state = Mutex::new(WatchdogState {
+            lease,
+            escalation: Escalation::None,
+            unkillable: Vec::new(),
+            is_finished: false,
+        });
         let shared = Arc::new(WatchdogShared { processes, timer, state, escalated: Notify::new() });
         shared.set_timer(lease.terminate_at());
         let thread_shared = shared.clone();
@@ -92,7 +99,12 @@ impl Watchdog {
         self.shared.lock().escalation
     }
 
-    /// Resolves after the next escalation.
+    /// Returns the processes for which the last SIGKILL was refused.
+    pub fn unkillable(&self) -> Vec<Pid> {
+        self.shared.lock().unkillable.clone()
+    }
+
+    /// Resolves after the next escalation, and after each attempt to kill.
     pub async fn escalated(&self) {
         self.shared.escalated.notified().await;
     }
@@ -151,7 +163,7 @@ impl WatchdogShared {
         }
         let next = match state.escalation {
             Escalation::Killed => {
-                self.processes.kill();
+                state.unkillable = self.processes.kill();
                 self.escalated.notify_one();
                 now + KILL_INTERVAL
             }
@@ -173,8 +185,6 @@ impl WatchdogShared {
 
 #[cfg(test)]
 mod tests {
-    use nix::unistd::Pid;
-
     use super::*;
 
     #[test]

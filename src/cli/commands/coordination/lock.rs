@@ -32,6 +32,9 @@ use crate::cli::supervise::signals::{self, Signals};
 /// another client deleted the lock's znode, SIGKILL is sent at once. None of this works while the
 /// machine or znode itself is suspended. To protect a resource from a holder that resumes late, let
 /// the resource reject a ZNODE_LOCK_ZXID lower than the highest it has seen.
+///
+/// znode cannot kill the processes of another user, and only names them. So write 'sudo znode lock
+/// PATH CMD', not 'znode lock PATH sudo CMD'.
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "znode lock [OPTIONS] <PATH> <CMD>...")]
 #[command(after_help = "\
