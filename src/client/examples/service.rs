@@ -26,7 +26,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 async fn campaign(client: &Client, name: &str) -> Result<(), RecipeError> {
     loop {
-        let guard = client.elect("/leader", name).await?;
+        let guard = match client.elect("/leader", name).await {
+            // Another client has deleted our place in the queue.
+            Err(RecipeError::Deleted { .. }) => continue,
+            result => result?,
+        };
         tokio::select! {
             () = lead(guard.fencing_token()) => return Ok(()),
             reason = guard.lost() => eprintln!("no longer leading: {reason}"),

@@ -76,9 +76,14 @@ impl LockGuard {
     /// Resolves with the reason when the holder must stop working. Cancel-safe.
     ///
     /// That is at once if another client breaks the lock or the session ends, and after two thirds
-    /// of the session timeout without an answer from the servers. The holder then has a sixth of the
-    /// timeout to stop, before an expiry can let the next one start. An outage of less than half the
-    /// timeout has no effect.
+    /// of the session timeout without an answer from the servers. With `znoded`, the holder then has
+    /// a sixth of the timeout to stop, before an expiry can let the next one start. Apache ZooKeeper
+    /// can confirm a session that is about to expire, so that two holders overlap for some seconds:
+    /// use the [fencing token](Self::fencing_token) there.
+    ///
+    /// The lock survives if the servers restart within half the timeout, or if packets are dropped
+    /// for up to a quarter of it. A client does not leave a frozen server while a write waits there,
+    /// and then loses its locks.
     ///
     /// A lost guard stays lost, but may still block the others: drop it, and ask for the lock again.
     pub async fn lost(&self) -> RecipeError {

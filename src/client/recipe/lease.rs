@@ -5,7 +5,8 @@
 //! message. Only an answered message is known to have arrived, so a lease starts when the last
 //! *answered* request was sent. That request must be a `sync`, which the leader answers: a replica
 //! cut off from its leader keeps answering reads until it notices, without keeping any session
-//! alive.
+//! alive. On Apache ZooKeeper that is not enough: a leader that is cut off answers a `sync`, and a
+//! follower answers it before it has reported the session.
 //!
 //! After two thirds of the timeout, the guard is lost and a command gets SIGTERM; after another
 //! sixth, SIGKILL.
@@ -61,7 +62,8 @@ impl Lease {
         self.confirmed_at + Lease::renewal_interval(self.timeout)
     }
 
-    /// Returns the time between renewals, short enough to survive an outage of half the timeout.
+    /// Returns the time between renewals, which leaves half the timeout for the next answer. After
+    /// dropped packets, TCP can take as long again as the outage to send the request.
     pub(super) fn renewal_interval(timeout: Duration) -> Duration {
         timeout / 6
     }

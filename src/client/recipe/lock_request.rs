@@ -14,7 +14,7 @@ use crate::{Client, Error, path};
 impl Client {
     /// Waits for the lock at `path`, which is created if it is missing. It is the lock of `znode
     /// lock` and of kazoo. Waiters get it in the order of their arrival. It is not reentrant: tasks
-    /// that share a client exclude each other too.
+    /// that share a client exclude each other too. The locks of Curator do not exclude it.
     ///
     /// Refuses a file of a mount, which the queue would turn into a directory: use
     /// [`lock_file`](Self::lock_file). [`LockRequest`] has the options, and says how a wait ends.
@@ -42,7 +42,8 @@ impl Client {
 ///
 /// The wait continues through outages. If the session expires, a client that
 /// [renews](crate::ClientOptions::renew_session) it enters the queue again; others fail. Dropping the
-/// future, as `timeout` and `select!` do, leaves the queue.
+/// future, as `timeout` and `select!` do, leaves the queue. If another client deletes the waiter's
+/// znode, the wait fails with [`RecipeError::Deleted`] when its turn comes or its limit has passed.
 #[must_use = "the lock is requested only when this is awaited"]
 pub struct LockRequest {
     client: Client,

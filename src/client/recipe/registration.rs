@@ -22,6 +22,9 @@ impl Client {
     /// [renews](crate::ClientOptions::renew_session) its session, as that of
     /// [`connect_from_host_config`](Self::connect_from_host_config) does. Otherwise the registration
     /// is [lost](Registration::lost) with the client.
+    ///
+    /// If another session has taken the path meanwhile, the registration waits to get it back, and is
+    /// not lost. So a name that must have one owner needs a [`lock`](Self::lock).
     pub fn register(&self, path: &str, data: Option<Bytes>) -> RegistrationRequest {
         RegistrationRequest {
             client: self.clone(),
@@ -132,6 +135,8 @@ impl Registration {
 
     /// Resolves with the reason when the znode will not come back: another client has deleted it,
     /// the servers refuse it, or the client has ended. Cancel-safe.
+    ///
+    /// It stays pending in an outage, and while another session has the path after an expiry.
     pub async fn lost(&self) -> RecipeError {
         let mut status = self.status.clone();
         let status = status.wait_for(|status| status.loss.is_some()).await;

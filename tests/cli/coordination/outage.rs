@@ -15,7 +15,7 @@ fn a_short_outage_does_not_affect_the_command(service: &mut Service) {
     let mut holder = service.start_to(proxy.address(), script);
     service.wait_for_line("got", "in");
     proxy.fall_silent();
-    // Outages of half the timeout are guaranteed to have no effect.
+    // The proxy drops no packets, so the holder can wait for half the timeout.
     pause(Duration::from_secs(3));
     proxy.speak();
     // Longer than the full timeout since the outage began.

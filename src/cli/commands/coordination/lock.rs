@@ -17,8 +17,8 @@ use crate::cli::supervise::signals::{self, Signals};
 /// Works like flock(1), but across machines. PATH is a znode, which is created if it does not
 /// exist. Contenders form a queue of ephemeral znodes below PATH, and each one watches only its
 /// predecessor. The Lock, ReadLock and WriteLock recipes of kazoo use the same queue (Lock ignores
-/// shared holders). flock(1) on a mount is another lock, so PATH must not be a file there, or a lock
-/// of mkdir.
+/// shared holders). The locks of Curator do not exclude this one; znode warns if it finds one in the
+/// queue. flock(1) on a mount is another lock, so PATH must not be a file there, or a lock of mkdir.
 ///
 /// The command runs in its own process group, with the terminal if there is one. INT, TERM, HUP,
 /// QUIT, USR1, USR2, WINCH and TSTP are passed on to it. The lock is released after the command and
@@ -26,12 +26,15 @@ use crate::cli::supervise::signals::{self, Signals};
 /// has.
 ///
 /// If the servers do not answer for two thirds of the session timeout (--timeout), the command gets
-/// SIGTERM; after another sixth, all of its processes get SIGKILL. So the command has ended before
-/// the session can expire and another client can acquire the lock. An outage of up to half the
-/// timeout does not affect it. If the lock is lost for certain, because the session ended or
-/// another client deleted the lock's znode, SIGKILL is sent at once. None of this works while the
-/// machine or znode itself is suspended. To protect a resource from a holder that resumes late, let
-/// the resource reject a ZNODE_LOCK_ZXID lower than the highest it has seen.
+/// SIGTERM; after another sixth, all of its processes get SIGKILL. With znoded, the command has then
+/// ended before another client can acquire the lock. If the lock is lost for certain, because the
+/// session ended or another client deleted the lock's znode, SIGKILL is sent at once. The command
+/// is not affected if the servers restart within half the timeout, or if packets are dropped for up
+/// to a quarter of it.
+///
+/// Two commands can overlap if the machine or znode itself was suspended, and for some seconds on
+/// Apache ZooKeeper, whose servers can confirm a session that is about to expire. To protect a
+/// resource in these cases, let it reject a ZNODE_LOCK_ZXID lower than the highest it has seen.
 ///
 /// znode cannot kill the processes of another user, and only names them. So write 'sudo znode lock
 /// PATH CMD', not 'znode lock PATH sudo CMD'.

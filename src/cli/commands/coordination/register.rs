@@ -26,6 +26,9 @@ use crate::cli::supervise::signals::{self, Signals};
 /// If PATH belongs to another session, for example that of a previous instance which has not
 /// expired yet, waits until PATH is deleted before it runs the command (see -w). If another client
 /// deletes PATH while the command runs, it is not created again.
+///
+/// If another session takes PATH during an outage, the command keeps running, and znode waits to get
+/// PATH back. So a name that must have one owner needs znode lock or znode elect.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
