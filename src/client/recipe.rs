@@ -71,3 +71,6 @@ impl Client {
         self.final_error().map_or(Ok(()), Err)
     }
 }
+
+#[cfg(test)]
+mod tests;

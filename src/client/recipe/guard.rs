@@ -27,7 +27,10 @@ pub fn boot_time() -> Duration {
     #[cfg(not(target_os = "linux"))]
     let clock = ClockId::CLOCK_MONOTONIC;
     // Fails only for a clock that the system lacks.
-    clock.now().map(Duration::from).unwrap_or_default()
+    let time = clock.now().map(Duration::from).unwrap_or_default();
+    #[cfg(test)]
+    let time = time + super::tests::TIME_ASLEEP.get();
+    time
 }
 
 /// A held lock, or the leadership of an election. It keeps its client's session open.
