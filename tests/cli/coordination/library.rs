@@ -7,6 +7,7 @@ mod random;
 mod support;
 mod trees;
 
+use znodefs::wire::Request;
 use znodefs_tests::binaries::{example, source_directory};
 use znodefs_tests::{Production, Shell, on_znoded};
 
@@ -44,6 +45,18 @@ fn the_lock_waits_for_znode_lock_and_loses_no_update(service: &mut Service) {
     }
     assert_eq!(service.client().data("/count").unwrap(), "4");
     service.wait_for_children("/lock", 0);
+}
+
+fn a_standby_goes_on_after_the_election_was_deleted(service: &mut Service) {
+    let _leader = service.start("exec znode lock /leader sleep 1000");
+    service.wait_for_children("/leader", 1);
+    let standby = service.start(&command("service", "ann"));
+    let names = service.wait_for_children("/leader", 2);
+
+    let paths: Vec<_> = names.iter().map(|name| format!("/leader/{name}")).collect();
+    let paths = paths.iter().map(String::as_str).chain(["/leader"]);
+    service.client().multi(paths.map(|path| Request::Delete { path, version: -1 }).collect());
+    standby.wait_for_log("leading with token");
 }
 
 #[test]
@@ -96,4 +109,5 @@ fn the_client_builds_without_the_dependencies_of_the_command_line() {
 on_znoded![steady; |server| &mut super::Service::of(server);
     the_watch_prints_each_value,
     the_lock_waits_for_znode_lock_and_loses_no_update,
+    a_standby_goes_on_after_the_election_was_deleted,
 ];

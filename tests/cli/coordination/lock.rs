@@ -1,7 +1,7 @@
 //! `znode lock` without outages: options, exit codes, signals and the queue.
 
 use nix::sys::signal::Signal;
-use znodefs_tests::{on_znoded, wait_until};
+use znodefs_tests::{Feature, Znoded, on_znoded, wait_until};
 
 use crate::world::{SOON, Service, count_processes, terminate_processes, wait_until_gone};
 
@@ -216,6 +216,31 @@ fn twenty_contenders_on_many_sessions_exclude_each_other_while_the_replica_is_re
     let lines: Vec<_> = record.lines().collect();
     assert_eq!(lines.len(), 80);
     assert!(lines.chunks(2).all(|pair| pair == ["in", "out"]), "{record}");
+}
+
+/// Without CAP_KILL, root is to another user's process what a user is to the command of sudo.
+#[test]
+fn a_process_that_cannot_be_killed_is_named() {
+    if !Feature::Root.is_available() {
+        return;
+    }
+    let mut server = Znoded::start();
+    let service = Service::of(&mut server);
+    // The job ends with the test's directory at the latest.
+    let job = "sh -c 'echo $$; while [ -e running ]; do sleep 0.05; done' > pid";
+    let mut holder = service.start(&format!(
+        "chmod 755 .; touch running
+        exec setpriv --bounding-set -kill znode lock --lost-exit-code 79 /job \\
+            setpriv --reuid 65534 {job}"
+    ));
+    wait_until("the job runs", SOON, || service.read("pid").ends_with('\n'));
+
+    service.sh("znode locks --break /job").ok();
+    holder.wait_for_log("put sudo before znode");
+    std::fs::remove_file(service.path("running")).unwrap();
+    assert_eq!(holder.wait(SOON).and_then(|status| status.code()), Some(79));
+    let (log, process) = (holder.log_text(), format!("{} (sh)", service.read("pid").trim()));
+    assert!(log.contains(&process) && log.matches("/job: cannot kill").count() == 1, "{log}");
 }
 
 on_znoded![|server| &mut super::Service::of(server);

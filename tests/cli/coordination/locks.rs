@@ -1,5 +1,6 @@
 //! `znode locks`: the holders and waiters of all kinds of locks.
 
+use znodefs::CreateMode;
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::{DebianZooKeeper, Mount, Server, Znoded, wait_for, wait_until};
 
@@ -63,6 +64,69 @@ fn holders_and_waiters_are_listed_on_znoded() {
 #[test]
 fn holders_and_waiters_are_listed_on_zookeeper() {
     holders_and_waiters_are_listed(&mut DebianZooKeeper::start());
+}
+
+#[test]
+fn a_queue_that_is_shared_with_curator_gives_a_warning() {
+    let mut server = Znoded::start();
+    let service = Service::of(&mut server);
+    let mut curator = service.client();
+    curator.create("/job", None);
+    let name = "/job/_c_0b5f3f0e-6a4c-4d0e-9d53-5d1c0e1f2a3b-lock-";
+    curator.create_with(name, Some(b"java"), CreateMode::EphemeralSequential).unwrap();
+    assert_eq!(service.sh("znode lock /other true; znode locks > /dev/null").output(), "");
+
+    for command in ["lock", "elect"] {
+        let list = "znode locks /job | awk 'NR > 1 { print $4, $7 }'";
+        let ran = service.sh(&format!("znode {command} --name shell /job {list}"));
+        let warnings = ["/job: Curator also uses this path", "/job: mixed queue"];
+        assert_eq!((ran.code, ran.stdout.as_str()), (0, "holds java\nwaits shell\n"));
+        assert_eq!(warnings.map(|text| ran.stderr.matches(text).count()), [1, 1], "{}", ran.stderr);
+    }
+}
+
+#[test]
+fn a_persistent_contender_is_listed_and_not_broken() {
+    let mut server = Znoded::start();
+    let service = Service::of(&mut server);
+    // As kazoo's `acquire(ephemeral=False)` creates it.
+    let holder = service.sh("znode create -p --sequential '/app/a job/5f__lock__' kazoo").ok();
+    let mut waiter = service.start("exec znode lock --name shell '/app/a job' true");
+    service.wait_for_children("/app/a job", 2);
+    let listed = service.sh("znode locks '/app/a job' | awk 'NR > 1 { print $5, $8 }'").ok();
+    assert_eq!(listed, "holds kazoo\nwaits shell\n");
+
+    let remedy = format!("znode rm '{}'", holder.trim());
+    service.sh("znode locks --break '/app/a job'").ends_saying(1, &["persistent", &remedy]);
+    let in_chroot = service.sh("znode -s $ZNODE_SERVERS/app locks --break '/a job'");
+    in_chroot.ends_saying(1, &[&remedy.replace("/app", "")]);
+    assert_eq!(service.client().children("/app/a job").len(), 2);
+    service.sh(&remedy).ok();
+    assert!(waiter.wait(SOON).is_some_and(|status| status.success()));
+}
+
+#[test]
+fn breaking_a_shared_lock_names_the_persistent_holder_that_stays() {
+    let mut server = Znoded::start();
+    let service = Service::of(&mut server);
+    let holder = service.sh("znode create -p --sequential /job/5f__rlock__ kazoo").ok();
+    let _reader = service.start("exec znode lock --shared /job sleep 1000");
+    service.wait_for_children("/job", 2);
+    service
+        .sh("znode locks --break /job")
+        .ends_saying(0, &[&format!("znode rm {}", holder.trim())]);
+    assert_eq!(service.client().children("/job"), ["5f__rlock__0000000000"]);
+}
+
+#[test]
+fn the_znode_of_a_lock_stays_unless_it_is_a_container() {
+    let mut server = Znoded::configured("znode.container.checkIntervalMs=100\n", "");
+    let service = Service::of(&mut server);
+    let take = || service.sh("znode lock --container /locks/ann printenv ZNODE_LOCK_ZXID").ok();
+    service.sh("znode lock /locks/stays true").ok();
+    let first: u64 = take().trim().parse().unwrap();
+    assert_eq!(service.wait_for_children("/locks", 1), ["stays"]);
+    assert!(take().trim().parse::<u64>().unwrap() > first);
 }
 
 #[test]

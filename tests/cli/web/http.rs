@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use znodefs::acl::digest_id;
 use znodefs::{Acl, CreateMode};
-use znodefs_tests::{DebianZooKeeper, Server, WireClient, Znoded, wait_until};
+use znodefs_tests::{DebianZooKeeper, Server, Shell, WireClient, Znoded, binary, wait_until};
 
 use crate::Console;
 
@@ -93,6 +93,37 @@ fn a_call_needs_the_token_a_known_host_and_its_own_origin() {
     }
     assert_eq!(call(&console, json!({"call": "data", "path": "relative"})), 400);
     assert_eq!(call(&console, json!({"call": "unknown"})), 400);
+}
+
+#[test]
+fn after_an_offline_restore_the_console_shows_the_backup() {
+    let mut server = Znoded::start();
+    let (console, mut client) = connected(&server, &[]);
+    let offline = Shell::new(server.data_directory().parent().unwrap())
+        .variable("ZNODED", binary("znoded").display());
+    let shows = |call: &Value, text: &str| {
+        let has_it = || ask(&console, call.clone()).1.contains(text);
+        wait_until(&format!("{call} shows {text}"), Duration::from_secs(60), has_it);
+    };
+    let data = json!({"call": "data", "path": "/a"});
+    let (children, locks) = (json!({"call": "children", "path": "/a"}), json!({"call": "locks"}));
+    client.create("/a/5f__lock__0000000000", Some(b"restored"));
+    offline.sh("$ZNODED backup data backup").ok();
+
+    client.set("/a", Some(b"new"));
+    client.delete("/a/5f__lock__0000000000").unwrap();
+    client.create("/a/5f__lock__0000000001", Some(b"later"));
+    shows(&data, "bmV3");
+    shows(&children, "0000000001");
+    shows(&locks, "later");
+
+    drop(client);
+    server.kill();
+    offline.sh("mv data before; mkdir data; $ZNODED restore backup data").ok();
+    server.start_again();
+    shows(&data, "b2xk");
+    shows(&children, "5f__lock__0000000000");
+    shows(&locks, "restored");
 }
 
 #[test]

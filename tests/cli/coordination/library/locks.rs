@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use znodefs::ErrorCode;
 use znodefs::client::{Error, Operations};
 use znodefs::recipe::{LockRequest, RecipeError};
+use znodefs::{Acl, ErrorCode, Permissions};
 
 use super::support::*;
 use crate::kazoo::kazoo;
@@ -74,6 +74,20 @@ async fn a_broken_or_closed_lock_is_lost_and_fences_transactions(service: &Servi
     assert_eq!(drop_after(0, guard.lost()).await, Some(Error::Closed.into()));
 }
 
+async fn a_refused_release_is_returned(service: &Service<'_>) {
+    let client = connect(service).await;
+    let guard = client.lock("/refused").await.unwrap();
+    let member = client.register("/refused/member", None).await.unwrap();
+    client.set_acl("/refused", vec![Acl::world(Permissions::READ)], None).await.unwrap();
+    for result in [guard.try_release().await, member.try_release().await] {
+        assert_eq!(result.unwrap_err().code(), Some(ErrorCode::NoAuth));
+    }
+
+    assert_eq!(service.client().children("/refused").len(), 2);
+    client.close().await.unwrap();
+    service.wait_for_children("/refused", 0);
+}
+
 async fn a_leader_that_is_cut_off_is_lost_before_the_next_one_leads(service: &Service<'_>) {
     let short = renewing().with_session_timeout(Duration::from_secs(4));
     let ((ann, proxy), bob) = (connect_through_proxy(service, short).await, connect(service).await);
@@ -139,6 +153,7 @@ on_both_servers![
     guards_exclude_each_other_and_znode_lock_and_kazoo,
     bad_requests_are_refused,
     a_broken_or_closed_lock_is_lost_and_fences_transactions,
+    a_refused_release_is_returned,
     a_leader_that_is_cut_off_is_lost_before_the_next_one_leads,
     a_waiter_queues_again_if_its_session_is_renewed,
     the_lock_of_a_file_and_flock_exclude_each_other,
