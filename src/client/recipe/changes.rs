@@ -274,7 +274,9 @@ impl Changes {
             // Unreadable znodes send no events either.
             Err(ErrorCode::NoAuth) if path != self.path => Vec::new(),
             // It was closed again right after it was opened.
-            Err(ErrorCode::NoAuth) if self.tree.is_complete() && self.outage.is_none() => Vec::new(),
+            Err(ErrorCode::NoAuth) if self.tree.is_complete() && self.outage.is_none() => {
+                Vec::new()
+            }
             // A state change follows and starts another comparison.
             Err(ErrorCode::SessionExpired | ErrorCode::SessionMoved) => return Ok(()),
             Err(code) => {
