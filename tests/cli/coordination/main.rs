@@ -13,7 +13,6 @@ mod recipes;
 mod recipes_contended;
 mod recipes_lost;
 mod register;
-mod restore;
 mod status;
 mod terminal;
 mod wait;

@@ -1,5 +1,7 @@
 //! `znode watch`: lines, JSON, commands, and changes during an outage.
 
+mod restore;
+
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
