@@ -282,6 +282,7 @@ impl Zab {
         &self.state.quorum
     }
 
+    /// Has no wildcard, so that a new event needs an arm.
     fn on_event(&mut self, event: Event) -> Next {
         if matches!(self.role, Role::Retired) {
             return Next::Stay;
@@ -304,30 +305,70 @@ impl Zab {
             }
             Event::Notification { from, notification } => self.on_notification(from, &notification),
             Event::Durable(ticket) => self.on_durable(ticket),
-            Event::LogRead { read, answer } => match &mut self.role {
-                Role::Leading(leader) => leader.on_log_read(&mut self.state, read, answer),
-                _ => Next::Stay,
-            },
-            Event::TransferLeader(successor) => match &mut self.role {
-                Role::Leading(leader) => leader.transfer(&mut self.state, successor),
-                _ => Next::Stay,
-            },
+            Event::LogRead { read, answer } => {
+                self.as_leader(|leader, state| leader.on_log_read(state, read, answer))
+            }
+            Event::TransferLeader(successor) => {
+                self.as_leader(|leader, state| leader.transfer(state, successor))
+            }
             Event::Shutdown => match &mut self.role {
                 Role::Leading(leader) => leader.shutdown(&mut self.state),
                 _ => Next::Retire,
             },
-            Event::Connected { .. }
-            | Event::ConnectFailed { .. }
-            | Event::Disconnected(_)
-            | Event::Packet { .. }
-            | Event::Progress(_) => self.on_connection_event(event),
-            Event::Propose(_)
-            | Event::Forward(_)
-            | Event::Sync { .. }
-            | Event::SessionTouched { .. }
-            | Event::Revalidate { .. }
-            | Event::SessionRevalidated { .. } => self.on_local_event(event),
+
+            Event::Connected { connection, peer, outgoing } => {
+                self.on_connected(connection, peer, outgoing)
+            }
+            Event::ConnectFailed { peer } => self.on_connect_failed(peer),
+            Event::Disconnected(connection) => self.on_disconnected(connection),
+            Event::Packet { connection, packet } => self.on_packet(connection, packet),
+            Event::Progress(connection) => self.on_progress(connection),
+
+            Event::Propose(entries) => {
+                self.as_leader(|leader, state| leader.propose(state, entries))
+            }
+            Event::Forward(payload) => {
+                self.as_follower(|follower, state| follower.forward(state, payload))
+            }
+            Event::Sync { token } => match &mut self.role {
+                Role::Leading(leader) => leader.on_sync(&mut self.state, None, token),
+                _ => self.as_follower(|follower, state| follower.sync(state, token)),
+            },
+            Event::SessionTouched { session_id, timeout_ms } => self.as_follower(|_, state| {
+                state.touched.insert(session_id, timeout_ms);
+            }),
+            Event::Revalidate { session_id, timeout_ms } => self.as_follower(|follower, state| {
+                if state.serving {
+                    let packet = Packet::Revalidate { session_id, timeout_ms, valid: None };
+                    follower.send(state, packet);
+                }
+            }),
+            Event::SessionRevalidated { connection, session_id, timeout_ms, valid } => {
+                let packet = Packet::Revalidate { session_id, timeout_ms, valid: Some(valid) };
+                self.as_leader(|leader, state| {
+                    if leader.learners.contains_key(&connection) {
+                        state.send(connection, packet);
+                    }
+                    Next::Stay
+                })
+            }
         }
+    }
+
+    /// Handles an event that only a leader acts on.
+    fn as_leader(&mut self, handle: impl FnOnce(&mut Leader, &mut ZabState) -> Next) -> Next {
+        match &mut self.role {
+            Role::Leading(leader) => handle(leader, &mut self.state),
+            _ => Next::Stay,
+        }
+    }
+
+    /// Handles an event that only a follower or observer acts on.
+    fn as_follower(&mut self, handle: impl FnOnce(&mut Follower, &mut ZabState)) -> Next {
+        if let Role::Following(follower) = &mut self.role {
+            handle(follower, &mut self.state);
+        }
+        Next::Stay
     }
 
     fn on_tick(&mut self) -> Next {
@@ -414,41 +455,45 @@ impl Zab {
         }
     }
 
-    fn on_connection_event(&mut self, event: Event) -> Next {
-        match event {
-            Event::Connected { connection, peer, outgoing: false } => {
-                self.learners.insert(connection, peer);
+    fn on_connected(
+        &mut self,
+        connection: PeerConnectionId,
+        peer: ServerId,
+        outgoing: bool,
+    ) -> Next {
+        if !outgoing {
+            self.learners.insert(connection, peer);
+            return Next::Stay;
+        }
+        match &mut self.role {
+            Role::Following(follower) if follower.leader == peer => {
+                follower.on_connected(&mut self.state, connection)
+            }
+            _ => {
+                self.state.effects.push(Effect::Disconnect(connection));
                 Next::Stay
             }
-            Event::Connected { connection, peer, outgoing: true } => match &mut self.role {
-                Role::Following(follower) if follower.leader == peer => {
-                    follower.on_connected(&mut self.state, connection)
-                }
-                _ => {
-                    self.state.effects.push(Effect::Disconnect(connection));
-                    Next::Stay
-                }
-            },
-            Event::ConnectFailed { peer } => match &mut self.role {
-                Role::Following(follower) if follower.leader == peer => {
-                    follower.on_connect_failed(&mut self.state)
-                }
-                _ => Next::Stay,
-            },
-            Event::Disconnected(connection) => self.on_disconnected(connection),
-            Event::Packet { connection, packet } => self.on_packet(connection, packet),
-            Event::Progress(connection) => {
-                match &mut self.role {
-                    Role::Leading(leader) => leader.on_progress(&self.state, connection),
-                    Role::Following(follower) if follower.connection == Some(connection) => {
-                        follower.on_progress(&mut self.state);
-                    }
-                    _ => {}
-                }
-                Next::Stay
+        }
+    }
+
+    fn on_connect_failed(&mut self, peer: ServerId) -> Next {
+        match &mut self.role {
+            Role::Following(follower) if follower.leader == peer => {
+                follower.on_connect_failed(&mut self.state)
             }
             _ => Next::Stay,
         }
+    }
+
+    fn on_progress(&mut self, connection: PeerConnectionId) -> Next {
+        match &mut self.role {
+            Role::Leading(leader) => leader.on_progress(&self.state, connection),
+            Role::Following(follower) if follower.connection == Some(connection) => {
+                follower.on_progress(&mut self.state);
+            }
+            _ => {}
+        }
+        Next::Stay
     }
 
     fn on_disconnected(&mut self, connection: PeerConnectionId) -> Next {
@@ -514,45 +559,6 @@ impl Zab {
         while let Some(early) = self.early.first().filter(|early| early.until <= now) {
             let connection = early.connection;
             self.disconnect_learner(connection);
-        }
-    }
-
-    fn on_local_event(&mut self, event: Event) -> Next {
-        let state = &mut self.state;
-        match (event, &mut self.role) {
-            (Event::Propose(entries), Role::Leading(leader)) => leader.propose(state, entries),
-            (Event::Sync { token }, Role::Leading(leader)) => leader.on_sync(state, None, token),
-            (
-                Event::SessionRevalidated { connection, session_id, timeout_ms, valid },
-                Role::Leading(leader),
-            ) => {
-                if leader.learners.contains_key(&connection) {
-                    let valid = Some(valid);
-                    let packet = Packet::Revalidate { session_id, timeout_ms, valid };
-                    state.send(connection, packet);
-                }
-                Next::Stay
-            }
-            (Event::Sync { token }, Role::Following(follower)) => {
-                follower.sync(state, token);
-                Next::Stay
-            }
-            (Event::Forward(payload), Role::Following(follower)) => {
-                follower.forward(state, payload);
-                Next::Stay
-            }
-            (Event::SessionTouched { session_id, timeout_ms }, Role::Following(_)) => {
-                state.touched.insert(session_id, timeout_ms);
-                Next::Stay
-            }
-            (Event::Revalidate { session_id, timeout_ms }, Role::Following(follower)) => {
-                if state.serving {
-                    let packet = Packet::Revalidate { session_id, timeout_ms, valid: None };
-                    follower.send(state, packet);
-                }
-                Next::Stay
-            }
-            _ => Next::Stay,
         }
     }
 

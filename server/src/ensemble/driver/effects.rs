@@ -8,7 +8,8 @@ use znodefs::{Epoch, Zxid};
 use znodefs_core::codec;
 use znodefs_core::tree::SnapshotCursor;
 use znodefs_core::zab::{
-    DiskTicket, Effect, Ensemble, LogEntry, LogRead, Packet, PeerConnectionId, RoleKind, ServerId,
+    DiskTicket, Effect, Ensemble, LogEntry, LogRead, Notification, Packet, PeerConnectionId,
+    RoleKind, ServerId,
 };
 
 use crate::ensemble::CoreResult;
@@ -25,108 +26,46 @@ use crate::shared::core_event::{CoreEvent, MemberEvent};
 const DELIVERY_BATCH: usize = 1024;
 
 impl Driver {
+    /// Has no wildcard, so that a new effect needs an arm.
     pub(super) fn execute(&mut self, effect: Effect) -> CoreResult {
+        let effects = &mut self.effects;
         match effect {
-            Effect::Notify { to, mut notification } => {
-                self.add_server_lines(&mut notification);
-                let mut payload = Vec::new();
-                codec::encode_into(&notification, &mut payload)
-                    .map_err(|error| FatalError::Encode("a notification", error))?;
-                for peer in to {
-                    // Notifications may be lost; the protocol resends them.
-                    self.io.notify(peer, &payload);
-                }
-                Ok(())
-            }
-            Effect::Connect { peer } => {
-                self.io.connect(peer);
-                Ok(())
-            }
+            Effect::Notify { to, notification } => self.notify(&to, notification)?,
+            Effect::Connect { peer } => self.io.connect(peer),
             Effect::Disconnect(connection) => {
                 self.disconnect(connection.0, self.zab.disconnect_reason(connection));
-                Ok(())
             }
-            Effect::Send { to, packet } => self.send(&to, packet),
+            Effect::Send { to, packet } => self.send(&to, packet)?,
             Effect::SendSnapshot { connection, zxid, configuration } => {
-                self.send_snapshot(connection, zxid, configuration)
+                self.send_snapshot(connection, zxid, configuration)?;
             }
-            Effect::Configure(quorum) => self.configure(&quorum),
-            Effect::AppendTxns { .. }
-            | Effect::TruncateLog { .. }
-            | Effect::InstallSnapshot { .. }
-            | Effect::PersistAcceptedEpoch { .. }
-            | Effect::PersistCurrentEpoch { .. }
-            | Effect::ReadLog { .. }
-            | Effect::Deliver(_)
-            | Effect::DeliverFromLog { .. } => self.execute_on_data(effect),
-            _ => self.execute_on_service(effect),
-        }
-    }
+            Effect::Configure(quorum) => self.configure(&quorum)?,
 
-    fn execute_on_data(&mut self, effect: Effect) -> CoreResult {
-        match effect {
-            Effect::AppendTxns { ticket, entries } => {
-                self.disk.append(ticket, &entries);
-                Ok(())
-            }
+            Effect::AppendTxns { ticket, entries } => self.disk.append(ticket, &entries),
             Effect::TruncateLog { ticket, zxid } => {
                 info!(%zxid, "truncating the log: later transactions were never committed");
                 self.disk.truncate(ticket, zxid);
-                Ok(())
             }
             Effect::InstallSnapshot { ticket, connection, zxid } => {
-                self.install_snapshot(ticket, connection, zxid)
+                self.install_snapshot(ticket, connection, zxid)?;
             }
             Effect::PersistAcceptedEpoch { ticket, epoch } => {
                 self.ensure_identity()?;
                 self.disk.persist_epoch(ticket, EpochKind::Accepted, epoch);
-                Ok(())
             }
             Effect::PersistCurrentEpoch { ticket, epoch } => {
                 self.disk.persist_epoch(ticket, EpochKind::Current, epoch);
-                Ok(())
             }
-            // An empty learner catches up faster from a snapshot.
-            Effect::ReadLog { read, from: Zxid::ZERO, required: false, .. } => {
-                let (shared, answer) = (&self.shared, LogRead::Unavailable);
-                shared.mailbox.push(CoreEvent::Member(MemberEvent::LogRead(read, answer)));
-                Ok(())
-            }
-            Effect::ReadLog { read, connection, from, through, required: _ } => {
-                let Some(backend) = self.disk.backend() else { return Ok(()) };
-                let request = LogRequest { read, connection, from, through };
-                let (shared, reader) = (Arc::clone(&self.shared), backend.reader().clone());
-                self.io.read_log(LogReading { shared, reader, request });
-                Ok(())
+            Effect::ReadLog { read, connection, from, through, required } => {
+                self.read_log(LogRequest { read, connection, from, through }, required);
             }
             Effect::Deliver(entries) => {
                 self.end_read_only_mode();
                 self.replica.deliver_entries(&entries, &mut self.effects);
-                Ok(())
             }
-            Effect::DeliverFromLog { after, through } => self.deliver_from_log(after, through),
-            _ => Ok(()),
-        }
-    }
+            Effect::DeliverFromLog { after, through } => self.deliver_from_log(after, through)?,
 
-    fn execute_on_service(&mut self, effect: Effect) -> CoreResult {
-        let effects = &mut self.effects;
-        match effect {
-            Effect::ChangeRole { role, reason } => {
-                if self.shared.config.is_member() {
-                    info!(role = describe(role), %reason, "role changed");
-                }
-                if role == RoleKind::Looking {
-                    self.shared.metrics.elections.add(1);
-                    self.looking_since_us.get_or_insert(self.now.monotonic_us);
-                } else if let Some(since) = self.looking_since_us.take() {
-                    let duration = self.now.monotonic_us.saturating_sub(since);
-                    self.shared.metrics.election_times.add(duration, 1);
-                }
-                if !self.replica.refuses_writes() {
-                    self.read_only.role_changed(role, self.now.monotonic_ms);
-                }
-            }
+            Effect::ChangeRole { role, reason } => self.change_role(role, reason),
             Effect::StartServing { leader, epoch } => self.start_serving(leader, epoch)?,
             Effect::RefuseWrites => self.replica.refuse_writes(effects),
             Effect::StopServing => {
@@ -148,9 +87,47 @@ impl Driver {
             Effect::SyncDone { token } => self.replica.sync_done(token, effects),
             Effect::Retired => self.retired = true,
             Effect::Halt { reason } => return Err(FatalError::Diverged(reason)),
-            _ => {}
         }
         Ok(())
+    }
+
+    fn notify(&mut self, to: &[ServerId], mut notification: Notification) -> CoreResult {
+        self.add_server_lines(&mut notification);
+        let mut payload = Vec::new();
+        codec::encode_into(&notification, &mut payload)
+            .map_err(|error| FatalError::Encode("a notification", error))?;
+        for peer in to {
+            // Notifications may be lost; the protocol resends them.
+            self.io.notify(*peer, &payload);
+        }
+        Ok(())
+    }
+
+    fn read_log(&mut self, request: LogRequest, is_required: bool) {
+        if request.from == Zxid::ZERO && !is_required {
+            // An empty learner catches up faster from a snapshot.
+            let event = MemberEvent::LogRead(request.read, LogRead::Unavailable);
+            self.shared.mailbox.push(CoreEvent::Member(event));
+        } else if let Some(backend) = self.disk.backend() {
+            let (shared, reader) = (Arc::clone(&self.shared), backend.reader().clone());
+            self.io.read_log(LogReading { shared, reader, request });
+        }
+    }
+
+    fn change_role(&mut self, role: RoleKind, reason: &str) {
+        if self.shared.config.is_member() {
+            info!(role = describe(role), %reason, "role changed");
+        }
+        if role == RoleKind::Looking {
+            self.shared.metrics.elections.add(1);
+            self.looking_since_us.get_or_insert(self.now.monotonic_us);
+        } else if let Some(since) = self.looking_since_us.take() {
+            let duration = self.now.monotonic_us.saturating_sub(since);
+            self.shared.metrics.election_times.add(duration, 1);
+        }
+        if !self.replica.refuses_writes() {
+            self.read_only.role_changed(role, self.now.monotonic_ms);
+        }
     }
 
     fn start_serving(&mut self, leader: ServerId, epoch: Epoch) -> CoreResult {
