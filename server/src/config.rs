@@ -12,6 +12,7 @@ pub mod properties;
 pub(crate) mod sasl;
 pub(crate) mod tls;
 mod tls_protocols;
+pub(crate) mod words;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -185,12 +186,6 @@ pub enum FourLetterWords {
 }
 
 impl FourLetterWords {
-    /// The words that the replica answers.
-    pub(crate) const KNOWN: [&'static str; 17] = [
-        "conf", "cons", "crst", "dirs", "dump", "envi", "gtmk", "isro", "mntr", "ruok", "srst",
-        "srvr", "stat", "stmk", "wchc", "wchp", "wchs",
-    ];
-
     pub(crate) fn allows(&self, word: &str) -> bool {
         match self {
             FourLetterWords::All => true,

@@ -10,38 +10,40 @@ use znodefs::OpCode;
 use znodefs::program::metrics::tree_warning;
 use znodefs::wire::membership::parse_members;
 
-use crate::config::FourLetterWords;
+use crate::config::words::Word;
 use crate::shared::SharedState;
 use crate::shared::connection::{Connection, ConnectionStats, Outbox};
 use crate::shared::status::{ReplicaRole, ReplicaStatus};
 
-/// The implemented words.
-/// The only word with an argument: the new trace mask.
-const SET_TRACE_MASK: &str = "stmk";
+/// A word as a client has sent it.
+#[derive(Clone, Copy)]
+pub(crate) struct Query {
+    name: &'static str,
+    word: Word,
+    /// The new trace mask of `stmk`, the only word with an argument.
+    mask: i64,
+}
 
 /// Returns the word at the start of a connection's input once it is complete with its argument.
 /// There is no ambiguity, because a word would be an invalid frame length.
 pub(crate) fn find(input: &[u8], shared: &SharedState) -> WordStart {
     let Some(first) = input.first_chunk::<4>() else { return WordStart::Incomplete };
-    let Some(word) = FourLetterWords::KNOWN.into_iter().find(|word| word.as_bytes() == first)
-    else {
-        return WordStart::Other;
-    };
+    let Some((name, word)) = Word::find(first) else { return WordStart::Other };
     // A forbidden word is rejected without its argument.
-    let needs_mask = word == SET_TRACE_MASK && shared.config.four_letter_words.allows(word);
-    match input[4..].first_chunk() {
-        None if needs_mask => WordStart::Incomplete,
-        Some(mask) if needs_mask => WordStart::Word(word, i64::from_be_bytes(*mask)),
-        _ => WordStart::Word(word, 0),
-    }
+    let needs_mask = word == Word::Stmk && shared.config.four_letter_words.allows(name);
+    let mask = match input[4..].first_chunk() {
+        None if needs_mask => return WordStart::Incomplete,
+        Some(mask) if needs_mask => i64::from_be_bytes(*mask),
+        _ => 0,
+    };
+    WordStart::Word(Query { name, word, mask })
 }
 
 /// The meaning of the first bytes of a connection.
 pub(crate) enum WordStart {
     /// More input is needed.
     Incomplete,
-    /// A word with its argument, which is 0 for words without one.
-    Word(&'static str, i64),
+    Word(Query),
     Other,
 }
 
@@ -56,67 +58,75 @@ pub(crate) fn version() -> String {
 
 /// Answers a word that came on the connection `asking`, and counts both.
 pub(crate) async fn answer(
-    (word, argument): (&str, i64),
+    query: Query,
     shared: &SharedState,
     asking: &Connection,
     mut out: StreamedAnswer,
 ) {
     shared.metrics.packets_received.add(1);
-    shared.metrics.bytes_received.add(word.len() as u64);
+    shared.metrics.bytes_received.add(query.name.len() as u64);
     asking.outbox().stats.received += 1;
     // An error means that the client has disconnected.
-    if answer_uncounted((word, argument), shared, asking, &mut out).await.is_ok() {
+    if answer_uncounted(query, shared, asking, &mut out).await.is_ok() {
         out.finish().await;
     }
     shared.metrics.packets_sent.add(1);
 }
 
 async fn answer_uncounted(
-    (word, argument): (&str, i64),
+    Query { name, word, mask }: Query,
     shared: &SharedState,
     asking: &Connection,
     out: &mut StreamedAnswer,
 ) -> Result<(), ClientGone> {
     let status = shared.status.borrow().clone();
-    let is_allowed = shared.config.four_letter_words.allows(word);
+    let is_allowed = shared.config.four_letter_words.allows(name);
     let text = match word {
-        _ if !is_allowed => format!("{word} is not executed because it is not in the whitelist.\n"),
-        "ruok" => "imok".into(),
-        "isro" if status.read_only => "ro".into(),
-        "isro" => if status.serving { "rw" } else { "null" }.into(),
-        "srvr" | "stat" | "cons" | "crst" | "srst" | "mntr" | "dump" | "wchs" | "wchp" | "wchc"
+        _ if !is_allowed => format!("{name} is not executed because it is not in the whitelist.\n"),
+        Word::Ruok => "imok".into(),
+        Word::Isro if status.read_only => "ro".into(),
+        Word::Isro => if status.serving { "rw" } else { "null" }.into(),
+        Word::Srvr
+        | Word::Stat
+        | Word::Cons
+        | Word::Crst
+        | Word::Srst
+        | Word::Mntr
+        | Word::Dump
+        | Word::Wchs
+        | Word::Wchp
+        | Word::Wchc
             if !status.serves_any_client() =>
         {
             let reason =
                 status.waiting.as_ref().map_or_else(String::new, |waiting| format!("{waiting}\n"));
             format!("{NOT_SERVING}{reason}{}", warning_lines(shared, &status))
         }
-        "srvr" => format!("{}{}", server_version(shared), server_state(shared)),
-        "stat" => {
+        Word::Srvr => format!("{}{}", server_version(shared), server_state(shared)),
+        Word::Stat => {
             out.text.push_str(&server_version(shared));
             long::clients(shared, asking, out).await?;
             server_state(shared)
         }
-        "cons" => return long::connections(shared, asking, out).await,
-        "crst" => reset_connections(shared),
-        "srst" => {
+        Word::Cons => return long::connections(shared, asking, out).await,
+        Word::Crst => reset_connections(shared),
+        Word::Srst => {
             shared.metrics.reset();
             "Server stats reset.\n".into()
         }
-        "mntr" => monitor(shared),
-        "conf" => configuration(shared),
-        "envi" => environment(),
-        "gtmk" => shared.trace_mask.load(Relaxed).to_string(),
-        SET_TRACE_MASK => {
-            shared.trace_mask.store(argument, Relaxed);
-            argument.to_string()
+        Word::Mntr => monitor(shared),
+        Word::Conf => configuration(shared),
+        Word::Envi => environment(),
+        Word::Gtmk => shared.trace_mask.load(Relaxed).to_string(),
+        Word::Stmk => {
+            shared.trace_mask.store(mask, Relaxed);
+            mask.to_string()
         }
-        "dirs" => directories(shared),
-        "dump" => return long::dump(shared, out).await,
-        "wchs" => watch_summary(shared),
-        "wchp" => return long::watches(shared, WatchGrouping::Path, out).await,
-        "wchc" => return long::watches(shared, WatchGrouping::Session, out).await,
-        _ => String::new(),
+        Word::Dirs => directories(shared),
+        Word::Dump => return long::dump(shared, out).await,
+        Word::Wchs => watch_summary(shared),
+        Word::Wchp => return long::watches(shared, WatchGrouping::Path, out).await,
+        Word::Wchc => return long::watches(shared, WatchGrouping::Session, out).await,
     };
     out.text.push_str(&text);
     Ok(())

@@ -157,8 +157,8 @@ impl ConnectionTask {
             return Err(CloseReason::NoConnectRequest(limit));
         };
         match handshake? {
-            Handshake::Word(word, argument) => {
-                return Ok(self.answer_word((word, argument)).await?);
+            Handshake::Word(query) => {
+                return Ok(self.answer_word(query).await?);
             }
             Handshake::Connecting => connection.outbox().socket = Some(self.stream.shared_tcp()),
         }
@@ -171,7 +171,7 @@ impl ConnectionTask {
     }
 
     /// Answers a four-letter word. Fails if the client does not read the answer.
-    async fn answer_word(&mut self, word: (&str, i64)) -> io::Result<()> {
+    async fn answer_word(&mut self, word: four_letter_word::Query) -> io::Result<()> {
         let (answer, mut parts) = StreamedAnswer::begin();
         let (shared, connection) = (&self.client.shared, &self.client.connection);
         let stream = &mut self.stream;

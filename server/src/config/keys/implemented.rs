@@ -10,6 +10,7 @@ use super::values::ANY;
 use super::{ConfigDraft, NumberRange, Setting, SettingEffect, authentication};
 use crate::config::FourLetterWords;
 use crate::config::properties::Property;
+use crate::config::words::Word;
 
 const POSITIVE: NumberRange = (1, i32::MAX as i64);
 const COUNT: NumberRange = (0, 1 << 40);
@@ -510,7 +511,7 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         |d, p| {
             d.config.four_letter_words = four_letter_words(&p.value);
             let is_known =
-                |word: &&str| ["", "*"].contains(word) || FourLetterWords::KNOWN.contains(word);
+                |word: &&str| ["", "*"].contains(word) || Word::find(word.as_bytes()).is_some();
             for word in p.value.split(',').map(str::trim).filter(|word| !is_known(word)) {
                 let cause = super::values::stray_syntax(word).unwrap_or("there is no such command");
                 d.warn(p, &format!("'{word}' has no effect: {cause}"));

@@ -16,44 +16,71 @@ use crate::shared::SharedState;
 use crate::shared::connection::Connection;
 use crate::shared::status::{ReplicaRole, ReplicaStatus};
 
-/// The commands with their aliases.
-const COMMANDS: &[(&str, &[&str])] = &[
-    ("configuration", &["conf", "config"]),
-    ("connection_stat_reset", &["crst"]),
-    ("connections", &["cons"]),
-    ("dirs", &[]),
-    ("dump", &[]),
-    ("environment", &["env", "envi"]),
-    ("get_trace_mask", &["gtmk"]),
-    ("initial_configuration", &["icfg"]),
-    ("is_read_only", &["isro"]),
-    ("last_snapshot", &["lsnp"]),
-    ("leader", &["lead"]),
-    ("monitor", &["mntr"]),
-    ("observers", &["obsr"]),
-    ("ruok", &[]),
-    ("server_stats", &["srvr"]),
-    ("snapshot", &["snap"]),
-    ("stat_reset", &["srst"]),
-    ("stats", &["stat"]),
-    ("voting_view", &[]),
-    ("watch_summary", &["wchs"]),
-    ("watches", &["wchc"]),
-    ("watches_by_path", &["wchp"]),
-    ("zabstate", &[]),
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Command {
+    Configuration,
+    ConnectionStatReset,
+    Connections,
+    Dirs,
+    Dump,
+    Environment,
+    GetTraceMask,
+    InitialConfiguration,
+    IsReadOnly,
+    LastSnapshot,
+    Leader,
+    Monitor,
+    Observers,
+    Ruok,
+    ServerStats,
+    Snapshot,
+    StatReset,
+    Stats,
+    VotingView,
+    WatchSummary,
+    Watches,
+    WatchesByPath,
+    Zabstate,
+}
+
+/// The commands with their names and aliases.
+const COMMANDS: &[(Command, &str, &[&str])] = &[
+    (Command::Configuration, "configuration", &["conf", "config"]),
+    (Command::ConnectionStatReset, "connection_stat_reset", &["crst"]),
+    (Command::Connections, "connections", &["cons"]),
+    (Command::Dirs, "dirs", &[]),
+    (Command::Dump, "dump", &[]),
+    (Command::Environment, "environment", &["env", "envi"]),
+    (Command::GetTraceMask, "get_trace_mask", &["gtmk"]),
+    (Command::InitialConfiguration, "initial_configuration", &["icfg"]),
+    (Command::IsReadOnly, "is_read_only", &["isro"]),
+    (Command::LastSnapshot, "last_snapshot", &["lsnp"]),
+    (Command::Leader, "leader", &["lead"]),
+    (Command::Monitor, "monitor", &["mntr"]),
+    (Command::Observers, "observers", &["obsr"]),
+    (Command::Ruok, "ruok", &[]),
+    (Command::ServerStats, "server_stats", &["srvr"]),
+    (Command::Snapshot, "snapshot", &["snap"]),
+    (Command::StatReset, "stat_reset", &["srst"]),
+    (Command::Stats, "stats", &["stat"]),
+    (Command::VotingView, "voting_view", &[]),
+    (Command::WatchSummary, "watch_summary", &["wchs"]),
+    (Command::Watches, "watches", &["wchc"]),
+    (Command::WatchesByPath, "watches_by_path", &["wchp"]),
+    (Command::Zabstate, "zabstate", &[]),
 ];
 
 /// The commands that are available while the replica does not serve clients.
-const ALWAYS_ANSWERED: &[&str] = &[
-    "configuration",
-    "dirs",
-    "environment",
-    "get_trace_mask",
-    "is_read_only",
-    "leader",
-    "ruok",
-    "voting_view",
-    "zabstate",
+const ALWAYS_ANSWERED: &[Command] = &[
+    Command::Configuration,
+    Command::Dirs,
+    Command::Environment,
+    Command::GetTraceMask,
+    Command::IsReadOnly,
+    Command::Leader,
+    Command::Ruok,
+    Command::VotingView,
+    Command::Zabstate,
 ];
 
 /// The estimated memory per listed watch in bytes, for text, values and JSON together.
@@ -64,57 +91,57 @@ const SESSION_LENGTH: usize = 128;
 
 /// Returns the names of all commands.
 pub(super) fn list() -> Value {
-    let all = COMMANDS.iter().map(|(name, others)| json!({ "name": name, "aliases": others }));
+    let all = COMMANDS.iter().map(|(_, name, others)| json!({ "name": name, "aliases": others }));
     json!({ "commands": all.collect::<Vec<_>>(), "probes": ["/live", "/ready"] })
 }
 
 /// Runs a command and returns its result or an error message. Returns `None` for an unknown
 /// command.
 pub(super) async fn answer(name: &str, shared: &SharedState) -> Option<Result<Value, String>> {
-    let (command, _) =
-        COMMANDS.iter().find(|(command, others)| *command == name || others.contains(&name))?;
+    let (command, name, _) =
+        COMMANDS.iter().find(|(_, own, others)| *own == name || others.contains(&name))?;
     let status = shared.status.borrow().clone();
     if !status.serves_any_client() && !ALWAYS_ANSWERED.contains(command) {
         let reason = status.waiting.map_or_else(String::new, |waiting| format!(": {waiting}"));
         return Some(Err(format!("{}{reason}", words::NOT_SERVING.trim_end())));
     }
     let mut answer = match *command {
-        "configuration" => pairs(&words::configuration(shared), '='),
-        "connection_stat_reset" => {
+        Command::Configuration => pairs(&words::configuration(shared), '='),
+        Command::ConnectionStatReset => {
             words::reset_connections(shared);
             Map::new()
         }
-        "connections" => connections(shared, false),
-        "dirs" => pairs(&words::directories(shared), ':'),
-        "dump" => match sessions(shared).await {
+        Command::Connections => connections(shared, false),
+        Command::Dirs => pairs(&words::directories(shared), ':'),
+        Command::Dump => match sessions(shared).await {
             Ok(sessions) => sessions,
             Err(error) => return Some(Err(error)),
         },
-        "environment" => pairs(&words::environment(), '='),
-        "get_trace_mask" => {
+        Command::Environment => pairs(&words::environment(), '='),
+        Command::GetTraceMask => {
             Map::from_iter([("tracemask".into(), json!(shared.trace_mask.load(Relaxed)))])
         }
-        "is_read_only" => Map::from_iter([("read_only".into(), json!(status.read_only))]),
-        "initial_configuration" => Map::from_iter([(
+        Command::IsReadOnly => Map::from_iter([("read_only".into(), json!(status.read_only))]),
+        Command::InitialConfiguration => Map::from_iter([(
             "initial_configuration".into(),
             json!(member_lines(&shared.config.members)),
         )]),
-        "last_snapshot" => last_snapshot(shared).await,
-        "leader" => leader(shared, &status),
-        "monitor" => pairs(&words::monitor(shared), '\t'),
-        "observers" => observers(&status.synced_observers),
-        "server_stats" => server_stats(shared, &status),
-        "stat_reset" => {
+        Command::LastSnapshot => last_snapshot(shared).await,
+        Command::Leader => leader(shared, &status),
+        Command::Monitor => pairs(&words::monitor(shared), '\t'),
+        Command::Observers => observers(&status.synced_observers),
+        Command::ServerStats => server_stats(shared, &status),
+        Command::StatReset => {
             shared.metrics.reset();
             Map::new()
         }
-        "stats" => {
+        Command::Stats => {
             let mut stats = server_stats(shared, &status);
             stats.extend(connections(shared, true));
             stats
         }
-        "voting_view" => Map::from_iter([("current_config".into(), voting_view(shared))]),
-        "watch_summary" => {
+        Command::VotingView => Map::from_iter([("current_config".into(), voting_view(shared))]),
+        Command::WatchSummary => {
             let summary = shared.database.watches.lock().summary();
             Map::from_iter([
                 ("num_connections".into(), json!(summary.connections)),
@@ -122,28 +149,29 @@ pub(super) async fn answer(name: &str, shared: &SharedState) -> Option<Result<Va
                 ("num_total_watches".into(), json!(summary.watches)),
             ])
         }
-        "watches" | "watches_by_path" => match watches(command, shared).await {
+        Command::Watches | Command::WatchesByPath => match watches(*command, shared).await {
             Ok(watches) => watches,
             Err(error) => return Some(Err(error)),
         },
-        "zabstate" => {
+        Command::Zabstate => {
             let members = shared.database.members();
             let own = members.iter().find(|member| member.server_id == shared.config.server_id);
             let last_applied = shared.database.tree.read().last_applied();
             zab_state(&status, shared.config.server_id, own, last_applied)
         }
-        _ => Map::new(),
+        // The caller streams the snapshot.
+        Command::Ruok | Command::Snapshot => Map::new(),
     };
-    answer.insert("command".into(), json!(command));
+    answer.insert("command".into(), json!(name));
     answer.insert("error".into(), Value::Null);
     Some(Ok(Value::Object(answer)))
 }
 
 /// Lists all watches, with memory from the buffers of clients.
-async fn watches(command: &str, shared: &SharedState) -> Result<Map<String, Value>, String> {
+async fn watches(command: Command, shared: &SharedState) -> Result<Map<String, Value>, String> {
     let _memory = words::memory_for_watches(shared, WATCH_LENGTH)?;
     Ok(match command {
-        "watches" => {
+        Command::Watches => {
             let text = words::watches_text(shared, words::WatchGrouping::Session).await;
             grouped("session_id_to_watched_paths", &text)
         }

@@ -7,7 +7,7 @@ use znodefs::tls::Transport;
 
 use crate::config::client_tls::PortSecurity;
 use crate::link::foreign_protocol::Protocol;
-use crate::monitoring::four_letter_word::{self, WordStart};
+use crate::monitoring::four_letter_word::{self, Query, WordStart};
 use crate::net::client_connection::CloseReason;
 use crate::net::connection_task::ConnectionTask;
 use crate::security::tls::clients;
@@ -19,7 +19,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// The purpose of a connection.
 pub(super) enum Handshake {
     /// The connection contains a four-letter word with this argument.
-    Word(&'static str, i64),
+    Word(Query),
     /// The ConnectRequest was passed to the core.
     Connecting,
 }
@@ -41,7 +41,7 @@ pub(super) async fn receive(task: &mut ConnectionTask) -> Result<Handshake, Clos
         if !is_recognised {
             match four_letter_word::find(&task.client.input, &task.client.shared) {
                 WordStart::Incomplete => continue,
-                WordStart::Word(word, argument) => return Ok(Handshake::Word(word, argument)),
+                WordStart::Word(query) => return Ok(Handshake::Word(query)),
                 WordStart::Other => {}
             }
             match Protocol::of(&task.client.input) {
