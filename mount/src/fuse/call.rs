@@ -73,7 +73,16 @@ impl Call {
             }
             Call::Mkdir(name, _) => Some(Mutation::Creates(inode, name, Shape::Directory)),
             Call::Symlink(name, _) => Some(Mutation::Creates(inode, name, Shape::Link)),
-            _ => self.created_name().map(|name| Mutation::Creates(inode, name, Shape::File)),
+            Call::Mknod(name, _) | Call::Create { name, .. } => {
+                Some(Mutation::Creates(inode, name, Shape::File))
+            }
+            // No wildcard: a change that is forgotten here would pass every fence.
+            Call::Lookup(_) | Call::GetAttributes(_) | Call::Access(_) | Call::ReadLink => None,
+            Call::Open(_) | Call::Read { .. } | Call::Write { .. } | Call::Allocate => None,
+            Call::Flush(..) | Call::Fsync(_) | Call::Release(_) | Call::Statfs => None,
+            Call::OpenDirectory | Call::ReadDirectory { .. } | Call::FsyncDirectory => None,
+            Call::ReleaseDirectory(_) | Call::GetXattr(_) | Call::ListXattr => None,
+            Call::TestLock(_) | Call::Lock { .. } | Call::Unlock(..) => None,
         }
     }
 

@@ -30,8 +30,28 @@ const DIRECTORY: u64 = ROOT + 1;
 
 /// The files in `@status`; `stale` exists only with `-o stale`. The position determines the inode
 /// number, which must survive a take-over, so new files go last.
-const FILES: [&str; 8] =
-    ["state", "session", "server", "stats", "events", "watch", "stale", "problems"];
+const FILES: [(&str, File); 8] = [
+    ("state", File::State),
+    ("session", File::Session),
+    ("server", File::Server),
+    ("stats", File::Stats),
+    ("events", File::Events),
+    ("watch", File::Watch),
+    ("stale", File::Stale),
+    ("problems", File::Problems),
+];
+
+#[derive(Clone, Copy)]
+enum File {
+    State,
+    Session,
+    Server,
+    Stats,
+    Events,
+    Watch,
+    Stale,
+    Problems,
+}
 
 pub(super) fn concerns(inode: u64, call: &Call) -> bool {
     let is_status = |number| (DIRECTORY..=DIRECTORY + FILES.len() as u64).contains(&number);
@@ -95,7 +115,7 @@ impl Status {
 
     pub(super) fn answer(&self, fs: &Filesystem, inode: u64, call: &Call) -> Result<Answer> {
         let exists = |(name, _): &(&str, u64)| *name != "stale" || fs.tree.stale().is_some();
-        let files = || FILES.into_iter().zip(DIRECTORY + 1..).filter(exists);
+        let files = || FILES.map(|(name, _)| name).into_iter().zip(DIRECTORY + 1..).filter(exists);
         Ok(match call {
             Call::Lookup(name) => {
                 let file = files().find(|(file, _)| name == file).map(|(_, number)| number);
@@ -148,7 +168,16 @@ impl Status {
             Call::SetXattr(..) | Call::Lock { .. } | Call::TestLock(_) | Call::Allocate => {
                 Err(Errno::EOPNOTSUPP)?
             }
-            _ => Err(Errno::EACCES)?,
+            Call::ReadLink
+            | Call::Mknod(..)
+            | Call::Mkdir(..)
+            | Call::Symlink(..)
+            | Call::Create { .. }
+            | Call::Unlink(_)
+            | Call::Rmdir(_)
+            | Call::Rename { .. }
+            | Call::Write { .. }
+            | Call::Statfs => Err(Errno::EACCES)?,
         })
     }
 
@@ -161,37 +190,37 @@ impl Status {
     fn text(&self, fs: &Filesystem, number: u64) -> String {
         let service = fs.tree.service();
         let staleness = fs.tree.stale().and_then(|stale| stale.staleness());
-        match FILES.get(number.wrapping_sub(DIRECTORY + 1) as usize).copied() {
-            Some("state") => String::from(match service.state() {
+        match FILES.get(number.wrapping_sub(DIRECTORY + 1) as usize).map(|(_, file)| file) {
+            Some(File::State) => String::from(match service.state() {
                 SessionState::Connected if staleness.is_none() => "connected\n",
                 SessionState::Connected | SessionState::Connecting | SessionState::Suspended => {
                     "suspended\n"
                 }
                 SessionState::Expired | SessionState::AuthFailed | SessionState::Closed => "lost\n",
             }),
-            Some("session") => {
+            Some(File::Session) => {
                 let timeout_ms = service.session_timeout().as_millis();
                 format!("id {}\ntimeout_ms {timeout_ms}\n", service.session_id())
             }
-            Some("server") => service.server().map_or_else(String::new, |server| {
+            Some(File::Server) => service.server().map_or_else(String::new, |server| {
                 format!("{}\n", format_address(&server.ip().to_string(), server.port()))
             }),
-            Some("problems") => {
+            Some(File::Problems) => {
                 let problems = self.general_problems(fs).into_iter();
                 problems.chain(super::problems::of_files(fs)).map(|line| line + "\n").collect()
             }
-            Some("stale") => staleness.map_or_else(String::new, describe_staleness),
-            Some("watch") => String::from(match service.state() {
+            Some(File::Stale) => staleness.map_or_else(String::new, describe_staleness),
+            Some(File::Watch) => String::from(match service.state() {
                 SessionState::Connected if service.is_filtered() => "filtered\n",
                 SessionState::Connected if self.helper.is_some() => "unfiltered\n",
                 _ => "none\n",
             }),
-            Some("events") => {
+            Some(File::Events) => {
                 let helper = self.helper.as_ref();
                 let defect = helper.map_or(Some(EventsDefect::NoWatches), |helper| helper.defect());
                 defect.map_or_else(|| "all\n".into(), |defect| format!("{defect}\n"))
             }
-            _ => {
+            Some(File::Stats) | None => {
                 let lines =
                     self.counts(fs).into_iter().map(|(name, count)| format!("{name} {count}\n"));
                 lines.chain([format!("last_zxid {}\n", service.last_zxid())]).collect()

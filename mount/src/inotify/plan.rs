@@ -128,7 +128,9 @@ fn closed_change(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
         steps.extend(decide(state).iter().map(|&step| match step {
             Step::Create => place.create(case.znode, Shape::Data, now),
             Step::Modify => place.modify(case.znode, Shape::Data, now),
-            _ => place.remove(case, Shape::Data, held, step),
+            Step::Remove | Step::Hide | Step::RemoveEarlier | Step::Move | Step::Refresh => {
+                place.remove(case, Shape::Data, held, step)
+            }
         }));
     }
     steps

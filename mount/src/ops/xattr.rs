@@ -23,30 +23,33 @@ const UNKNOWN_TO_SERVERS: &str = "rejected by the servers: unknown scheme, inval
 /// The prefix of the extended attributes that show a znode's stat and ACL.
 const PREFIX: &str = "user.znode.";
 
-/// The only one of the znode's own attributes that can be set.
-const ACL: &str = "acl";
-
 /// Makes a directory a lock area. It is stored and listed like the attributes of programs.
 const LOCK_AREA: &str = "user.znode.locks";
 
-/// Returns an attribute of the stat as text.
-fn of_stat(name: &str, stat: &Stat) -> Option<String> {
-    Some(match name {
-        "ctime" => stat.ctime.to_string(),
-        "version" => stat.version.to_string(),
-        "cversion" => stat.cversion.to_string(),
-        "aversion" => stat.aversion.to_string(),
-        "czxid" => stat.czxid.to_string(),
-        "mzxid" => stat.mzxid.to_string(),
-        "pzxid" => stat.pzxid.to_string(),
-        "ephemeral_owner" => stat.ephemeral_owner.to_string(),
-        _ => return None,
-    })
+/// An attribute that every znode has.
+#[derive(Clone, Copy)]
+enum Own {
+    /// The only one that can be set.
+    Acl,
+    Stat(fn(&Stat) -> String),
 }
 
-/// Returns whether every znode has this attribute.
-fn is_own(name: &str) -> bool {
-    name == ACL || of_stat(name, &Stat::default()).is_some()
+impl Own {
+    /// Returns the attribute whose name is [`PREFIX`] and `name`.
+    fn named(name: &str) -> Option<Own> {
+        Some(match name {
+            "acl" => Own::Acl,
+            "ctime" => Own::Stat(|stat| stat.ctime.to_string()),
+            "version" => Own::Stat(|stat| stat.version.to_string()),
+            "cversion" => Own::Stat(|stat| stat.cversion.to_string()),
+            "aversion" => Own::Stat(|stat| stat.aversion.to_string()),
+            "czxid" => Own::Stat(|stat| stat.czxid.to_string()),
+            "mzxid" => Own::Stat(|stat| stat.mzxid.to_string()),
+            "pzxid" => Own::Stat(|stat| stat.pzxid.to_string()),
+            "ephemeral_owner" => Own::Stat(|stat| stat.ephemeral_owner.to_string()),
+            _ => return None,
+        })
+    }
 }
 
 fn stored(fs: &Filesystem, number: u64) -> Metadata {
@@ -68,13 +71,19 @@ pub(crate) async fn get(
         let value = name.to_str().and_then(|name| stored(fs, number).xattrs.remove(name));
         return Ok(value.ok_or(missing(name))?);
     };
-    require(is_own(own), Errno::ENODATA)?;
+    let own = Own::named(own).ok_or(Errno::ENODATA)?;
     lookup::getattr(fs, number).await?;
     let znode = fs.cache.inode(number)?.znode;
-    let acl = Metadata::without(&znode.acl);
-    // Only the mount's owner sees hashes, since weak passwords can be guessed from them.
-    let acl = if fs.access.is_owner(caller) { acl } else { Acl::without_hashes(&acl) };
-    Ok(of_stat(own, &znode.stat).unwrap_or_else(|| Acl::format_list(&acl)).into_bytes())
+    let text = match own {
+        Own::Stat(text_of) => text_of(&znode.stat),
+        Own::Acl => {
+            let acl = Metadata::without(&znode.acl);
+            // Only the mount's owner sees hashes, since weak passwords can be guessed from them.
+            let acl = if fs.access.is_owner(caller) { acl } else { Acl::without_hashes(&acl) };
+            Acl::format_list(&acl)
+        }
+    };
+    Ok(text.into_bytes())
 }
 
 /// `LISTXATTR`: returns the names of the stored attributes, each terminated by a zero byte.
@@ -98,11 +107,13 @@ pub(crate) async fn set(
     area::check_inode(fs, number).await?;
     let must_create = flags & libc::XATTR_CREATE != 0;
     let must_exist = flags & libc::XATTR_REPLACE != 0;
-    let name = match (own_name(name), name.to_str(), value) {
-        (Some(ACL), _, Some(_)) if must_create => Err(Errno::EEXIST),
-        (Some(ACL), _, Some(value)) => return set_acl_text(fs, caller, number, value).await,
+    let name = match (own_name(name).map(Own::named), name.to_str(), value) {
+        (Some(Some(Own::Acl)), _, Some(_)) if must_create => Err(Errno::EEXIST),
+        (Some(Some(Own::Acl)), _, Some(value)) => {
+            return set_acl_text(fs, caller, number, value).await;
+        }
         (None, Some(text), _) if is_storable(name) || value.is_none() => Ok(text),
-        (own, _, None) if !own.is_some_and(is_own) => Err(Errno::ENODATA),
+        (None | Some(None), _, None) => Err(Errno::ENODATA),
         _ => Err(Errno::ENOTSUP),
     }?;
     fs.access.check_writable()?;
