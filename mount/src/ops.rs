@@ -14,7 +14,7 @@ pub(crate) mod lifetimes;
 mod lock_znode;
 pub(crate) mod locking;
 pub(crate) mod lookup;
-mod privacy;
+mod names;
 pub(crate) mod remove;
 pub(crate) mod rename;
 pub(crate) mod saved;

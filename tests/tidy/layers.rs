@@ -70,9 +70,10 @@ fn origins(root: &str) -> HashMap<&str, &str> {
 }
 
 /// The folders with a table of layers: each with the file and the path of its root module.
-const LAYERED: [(&str, &str, &str); 7] = [
+const LAYERED: [(&str, &str, &str); 8] = [
     ("mount/src", "mount/src/lib.rs", "crate::"),
     ("mount/src/files", "mount/src/files.rs", "crate::files::"),
+    ("mount/src/ops", "mount/src/ops.rs", "crate::ops::"),
     ("mount/src/process", "mount/src/process.rs", "crate::process::"),
     ("server/src", "server/src/lib.rs", "crate::"),
     ("src", "src/lib.rs", "crate::"),

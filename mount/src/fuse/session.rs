@@ -14,7 +14,7 @@ use znodefs::{SessionId, Zxid};
 use crate::cache::view::ViewInput;
 use crate::events::echo::EchoFilter;
 use crate::formats::{convert, v1};
-use crate::ops::{Filesystem, lifetimes};
+use crate::ops::{Filesystem, locking};
 use crate::tree::stale::Stale;
 use crate::tree::{PendingReply, Service};
 
@@ -231,7 +231,7 @@ impl EventStream {
             }
             Delivery::Event(event) => {
                 self.position.lock().advance(event.zxid.unwrap_or_default());
-                lifetimes::check_locks(&filesystem, event);
+                locking::events::check_locks(&filesystem, event);
                 ViewInput::Reported { event, answered }
             }
             Delivery::Reply { request_id, zxid, result, .. } => {

@@ -1,5 +1,7 @@
 //! Owners, permission bits and access checks. The servers enforce what the mount itself may do.
 
+pub(super) mod privacy;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use fuser::{Errno, FileAttr, FileType, TimeOrNow};
 use znodefs::{Acl, Permissions};
 
-use super::access::want;
+use super::access::{privacy, want};
 use super::create::current_acl;
 use super::estale::is_by_path;
 use super::files::{self, commit};
 use super::lookup::refresh::{in_place, refresh};
-use super::{Filesystem, area, lookup, privacy};
+use super::{Filesystem, area, lookup};
 use crate::cache::view::aliases::Relayed;
 use crate::cache::{Inode, Outcome};
 use crate::caller::Caller;

@@ -10,8 +10,8 @@ use fuser::{Errno, FileAttr};
 
 use super::directories::ListingValidity;
 use super::files::{self, Opened};
-use super::lifetimes::{has_fence, path_of};
 use super::lookup::{self, LookupReply, seen_by};
+use super::names::{has_fence, path_of};
 use super::{Filesystem, create};
 use crate::cache::recent::Act;
 use crate::cache::{Inode, KernelView, Moment, Outcome};

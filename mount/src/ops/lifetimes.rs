@@ -2,23 +2,20 @@
 //! and fences.
 
 use std::ffi::OsStr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::Errno;
-use znodefs::wire::{EventType, WatchedEvent};
-use znodefs::{Stat, path};
+use znodefs::Stat;
 
 use super::lock_znode::given_back;
-use super::locking::pitfalls;
+use super::names::{fences_at, has_fence, path_of};
 use super::{Filesystem, area};
 use crate::cache::{Dentry, Inode};
 use crate::caller::Caller;
 use crate::caller::processes::{Opening, RemovalCall, inspect};
 use crate::failure::{Failure, Result};
-use crate::locks::registry::{LockId, ids};
 use crate::naming::suffix::Suffix;
-use crate::naming::{self, FileName};
+use crate::naming::{self};
 use crate::tree::lock_directory::may_be_lock_directory;
 use crate::tree::{Shape, Znode};
 
@@ -75,30 +72,6 @@ async fn retaken_in_area(fs: &Filesystem, caller: Caller, name: (u64, &OsStr)) -
     let was_lock = fs.locks.registry().at(&path).next().is_some();
     let has_suffix = name.1.to_str().is_some_and(naming::has_suffix);
     (!was_lock || has_suffix || Box::pin(area::takes_lock(caller)).await).then_some(path)
-}
-
-pub(super) fn path_of(fs: &Filesystem, (parent, name): (u64, &OsStr)) -> Option<String> {
-    let inodes = fs.cache.inodes();
-    let directory = inodes.get(parent)?;
-    match naming::parse(name, directory.is_root()).ok()? {
-        FileName::Znode(name) | FileName::AsDirectory(name) | FileName::Creation(name, _) => {
-            Some(path::join(&directory.path, &name))
-        }
-        FileName::Data | FileName::Status => None,
-    }
-}
-
-/// Returns whether a lost lock at this path still stops its holder's changes.
-pub(super) fn has_fence(fs: &Filesystem, path: &str) -> bool {
-    let registry = fs.locks.registry();
-    registry.at(path).any(|lock| lock.is_lost() && registry.is_fenced(lock.id()))
-}
-
-/// Returns the lost znodes at a path for which the caller is fenced.
-pub(super) async fn fences_at(fs: &Filesystem, caller: Caller, path: &str) -> Vec<LockId> {
-    let lost = fs.locks.lost_by(caller.thread).await;
-    let registry = fs.locks.registry();
-    ids(lost.iter().filter_map(|it| registry.get(it.id)).filter(|lock| lock.is_znode_at(path)))
 }
 
 /// Ends the fence of a lost znode, if the caller is its holder.
@@ -189,27 +162,6 @@ pub(super) async fn holds(
     let caller = Caller { uid: 0, ..caller };
     let process = inspect(&fs.locks.processes, move |it| it.find(caller, pid).ok()).await;
     process.is_some() && fs.locks.holds(path, found, process)
-}
-
-/// Notices that another client has broken a lock, or that the holder of a lock directory is gone.
-pub(crate) fn check_locks(fs: &Arc<Filesystem>, event: &WatchedEvent) {
-    if event.event_type == EventType::NodeCreated {
-        fs.locks.ephemerals().made_again(&event.path);
-    }
-    if event.event_type != EventType::NodeDeleted {
-        return;
-    }
-    fs.locks.znode_deleted(&event.path, event.zxid);
-    pitfalls::znode_deleted(fs, &event.path);
-    let directory = path::parent(&event.path).filter(|_| path::name(&event.path) == naming::HOLDER);
-    let Some(directory) = directory.filter(|_| fs.access.check_writable().is_ok()) else { return };
-    let witnessed = fs.cache.inodes().at_path(directory).map(Inode::czxid).max();
-    if witnessed.is_some() {
-        let tree = fs.tree.clone();
-        let directory = directory.to_string();
-        // If the deletion fails, the servers delete the empty container later.
-        tokio::spawn(async move { tree.reap(&directory, witnessed).await });
-    }
 }
 
 /// Returns whether a znode is of the kind that a suffix creates: ephemeral, a lock directory, or

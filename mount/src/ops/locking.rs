@@ -1,6 +1,7 @@
 //! File locks: `SETLK` and `GETLK`. Writes are committed before a lock is released, and
 //! reads after acquiring it return new data.
 
+pub(crate) mod events;
 pub(crate) mod pitfalls;
 
 use std::sync::Arc;
@@ -11,6 +12,8 @@ use znodefs::recipe::LockMode;
 use super::Filesystem;
 use super::files::close::hard;
 use super::files::commit;
+use super::names::fence_of;
+use super::rename::in_place::note_locked;
 use crate::caller::Caller;
 use crate::caller::processes::{ProcessId, inspect};
 use crate::failure::{Result, require};
@@ -76,7 +79,7 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
     }
     if is_new {
         fs.committer.fence_truncations(caller.thread, &fence).await;
-        super::area::note_locked(fs, caller.thread, key.inode).await;
+        note_locked(fs, caller.thread, key.inode).await;
     }
 
     // The lock, or the one that was converted, may have been lost during the call.
@@ -104,10 +107,6 @@ async fn owning_process(fs: &Filesystem, Caller { thread, .. }: Caller) -> Optio
         processes.wants_process_lock(thread).then(|| processes.lineage(thread).first().copied())?
     })
     .await
-}
-
-pub(super) fn fence_of(fs: &Filesystem, key: LockKey) -> Option<Arc<Fence>> {
-    fs.locks.registry().of_file_lock(key).map(|lock| lock.fence.clone())
 }
 
 /// Adds a granted file lock to the registry, or extends the owner's entry. Returns the lock's

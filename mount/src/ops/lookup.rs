@@ -14,8 +14,9 @@ use znodefs::{SessionId, path};
 use super::access::{Ownership, want};
 use super::lifetimes::find_lock_placeholder;
 use super::lock_znode::given_back;
+pub use super::names::LookupReply;
 use super::{Filesystem, area};
-use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};
+use crate::cache::{Dentry, Inode, KernelView, Outcome};
 use crate::caller::Caller;
 use crate::events::announced::Announced;
 use crate::failure::{Result, require};
@@ -24,17 +25,6 @@ use crate::naming::{self, FileName};
 use crate::tree::outage::Memory;
 use crate::tree::stale::Read;
 use crate::tree::{Content, Shape, Znode};
-
-/// The reply to a lookup. Each one raises the inode's lookup count by one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LookupReply {
-    /// The attributes, with the inode number in `ino`.
-    pub attributes: FileAttr,
-    /// Distinguishes inodes with the same number.
-    pub generation: u64,
-    /// The moment as of which the entry is known to be valid, if that is later than the request.
-    pub as_of: Option<Moment>,
-}
 
 /// `LOOKUP`. If no server answers soon, the last known state may.
 pub(crate) async fn lookup(

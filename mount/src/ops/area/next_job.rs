@@ -24,8 +24,7 @@ use crate::failure::Result;
 use crate::locks::registry::{Lock, LockId};
 use crate::naming::{self, FileName};
 use crate::ops::Filesystem;
-use crate::ops::lifetimes::{fences_at, has_fence, path_of};
-use crate::ops::lookup::LookupReply;
+use crate::ops::names::{LookupReply, fences_at, has_fence, path_of};
 use crate::tree::Shape;
 
 /// Returns whether a holder's `LOOKUP` of its lost lock may be the only sign of a cleanup.

@@ -6,13 +6,12 @@ use znodefs::client::Operations;
 use znodefs::{SessionId, Stat};
 
 use super::{is_area, note_value, possible_lock};
-use crate::cache::Dentry;
+use crate::cache::{Dentry, Inode};
 use crate::failure::Result;
 use crate::locks::Lifetime;
 use crate::locks::registry::Lock;
 use crate::metadata::Metadata;
 use crate::ops::Filesystem;
-use crate::ops::rename::in_place::make_ordinary;
 use crate::tree::Znode;
 use crate::tree::rename::MovedZnode;
 
@@ -73,18 +72,14 @@ pub(crate) async fn note_renamed(fs: &Filesystem, thread: u32, to: Dentry<'_>, m
     }
 }
 
-/// Makes a file in a lock area persistent after a thread has taken a file lock on it: other hosts
-/// must be able to open it to wait for that lock.
-pub(crate) async fn note_locked(fs: &Filesystem, thread: u32, inode: u64) {
-    let Some(file) = possible_lock(fs, inode) else { return };
-    let Znode { stat, acl, .. } = &file.znode;
-    if fs.tree.own_session(stat).is_some()
-        && Metadata::of(acl).has_area_lock_mark
-        && !has_pid(fs, &file.path, stat)
-        && let Err(error) = Box::pin(make_ordinary(fs, thread, &file)).await
-    {
-        tracing::warn!(path = %file.path, %error, "cannot keep a locked file: it ends with this mount");
-    }
+/// Returns a file of this mount in a lock area that has no PID, and so is no lock.
+pub(crate) fn ephemeral_data(fs: &Filesystem, inode: u64) -> Option<Box<Inode>> {
+    possible_lock(fs, inode).filter(|file| {
+        let Znode { stat, acl, .. } = &file.znode;
+        fs.tree.own_session(stat).is_some()
+            && Metadata::of(acl).has_area_lock_mark
+            && !has_pid(fs, &file.path, stat)
+    })
 }
 
 fn has_pid(fs: &Filesystem, path: &str, stat: &Stat) -> bool {

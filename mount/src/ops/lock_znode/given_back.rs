@@ -8,7 +8,7 @@ use crate::caller::Caller;
 use crate::caller::processes::inspect;
 use crate::locks::registry::{Registry, ids};
 use crate::ops::Filesystem;
-use crate::ops::lifetimes::path_of;
+use crate::ops::names::path_of;
 
 /// Returns the path of a name whose znode has ended with a session, or may do so in this outage.
 fn missed_path(fs: &Filesystem, name: (u64, &OsStr)) -> Option<String> {

@@ -11,7 +11,7 @@ use super::record::{move_files, store_moved};
 use crate::cache::{KernelView, Outcome};
 use crate::failure::{Attempt, Result, require};
 use crate::ops::Filesystem;
-use crate::ops::privacy::adapt_to_rename;
+use crate::ops::access::privacy::adapt_to_rename;
 use crate::tree::rename::{
     MovedZnode, NewStats, RenameOperation, exchange_files, move_subtree, new_acls,
 };

@@ -13,8 +13,18 @@ use crate::ops::{Filesystem, area};
 use crate::tree::rename::{move_subtree, new_acls};
 use crate::tree::{Shape, Target};
 
+/// Makes a file in a lock area persistent after a thread has taken a file lock on it: other hosts
+/// must be able to open it to wait for that lock.
+pub(crate) async fn note_locked(fs: &Filesystem, thread: u32, inode: u64) {
+    if let Some(file) = area::ephemeral_data(fs, inode)
+        && let Err(error) = Box::pin(make_ordinary(fs, thread, &file)).await
+    {
+        tracing::warn!(path = %file.path, %error, "cannot keep a locked file: it ends with this mount");
+    }
+}
+
 /// Deletes an ephemeral file and creates it as a persistent one. Its inode and open files remain.
-pub(crate) async fn make_ordinary(fs: &Filesystem, thread: u32, file: &Inode) -> Result<()> {
+async fn make_ordinary(fs: &Filesystem, thread: u32, file: &Inode) -> Result<()> {
     let directory = fs.cache.directory(file.parent)?;
     let place = Name::new(&directory, (*file.name).as_ref(), znodefs::path::name(&file.path));
     for _ in 0..super::ATTEMPTS_MAX {

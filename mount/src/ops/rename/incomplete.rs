@@ -10,8 +10,8 @@ use crate::cache::Inode;
 use crate::failure::{Failure, Result};
 use crate::naming;
 use crate::ops::Filesystem;
-use crate::ops::lifetimes::path_of;
 use crate::ops::lookup::refresh::refresh;
+use crate::ops::names::path_of;
 
 /// Runs `rename` with the kind of rename that the files allow.
 pub(super) async fn protect_target<F: Future<Output = Result<()>>>(

@@ -11,7 +11,7 @@ use crate::files::policy::Trigger;
 use crate::locks::registry::Lock;
 use crate::locks::table::LockKey;
 use crate::ops::Filesystem;
-use crate::ops::locking::fence_of;
+use crate::ops::names::fence_of;
 
 /// Queues a close, unless nothing depends on its order.
 pub(crate) fn enqueue(fs: &Filesystem, close: Close) -> Option<QueuedClose<'_>> {

@@ -9,10 +9,10 @@ use znodefs::ErrorCode::{NoAuth, NoNode};
 use znodefs::wire::role::rule;
 use znodefs::{Acl, path};
 
-use super::Filesystem;
 use crate::cache::Outcome;
 use crate::failure::{Result, Unless};
 use crate::metadata::Metadata;
+use crate::ops::Filesystem;
 use crate::options::limit::Limit;
 use crate::tree::Target;
 use crate::tree::rename::MovedZnode;
@@ -21,10 +21,10 @@ use crate::tree::rename::MovedZnode;
 const WINDOW: Limit = Limit::new(256, 1);
 
 /// The ACL of a directory before and after a change.
-pub(super) type AclChange = [Arc<[Acl]>; 2];
+pub(in crate::ops) type AclChange = [Arc<[Acl]>; 2];
 
 /// Adapts the ACLs of a subtree, parents first, that moves from one directory to another.
-pub(super) fn adapt_to_rename(
+pub(in crate::ops) fn adapt_to_rename(
     fs: &Filesystem,
     directories: &AclChange,
     sources: &mut [MovedZnode],
@@ -45,7 +45,11 @@ pub(super) fn adapt_to_rename(
 }
 
 /// Adapts the ACLs below a directory whose own ACL changes. Skips the znodes of other hosts.
-pub(super) async fn adapt_to_chmod(fs: &Filesystem, top: &str, change: AclChange) -> Result<()> {
+pub(in crate::ops) async fn adapt_to_chmod(
+    fs: &Filesystem,
+    top: &str,
+    change: AclChange,
+) -> Result<()> {
     let mut pending = entries(fs, top, change).await?;
     while !pending.is_empty() {
         let batch = pending.split_off(pending.len().saturating_sub(WINDOW.get()));

@@ -1,0 +1,32 @@
+//! What watch events mean for the locks of this mount.
+
+use std::sync::Arc;
+
+use znodefs::path;
+use znodefs::wire::{EventType, WatchedEvent};
+
+use super::pitfalls;
+use crate::cache::Inode;
+use crate::naming;
+use crate::ops::Filesystem;
+
+/// Notices that another client has broken a lock, or that the holder of a lock directory is gone.
+pub(crate) fn check_locks(fs: &Arc<Filesystem>, event: &WatchedEvent) {
+    if event.event_type == EventType::NodeCreated {
+        fs.locks.ephemerals().made_again(&event.path);
+    }
+    if event.event_type != EventType::NodeDeleted {
+        return;
+    }
+    fs.locks.znode_deleted(&event.path, event.zxid);
+    pitfalls::znode_deleted(fs, &event.path);
+    let directory = path::parent(&event.path).filter(|_| path::name(&event.path) == naming::HOLDER);
+    let Some(directory) = directory.filter(|_| fs.access.check_writable().is_ok()) else { return };
+    let witnessed = fs.cache.inodes().at_path(directory).map(Inode::czxid).max();
+    if witnessed.is_some() {
+        let tree = fs.tree.clone();
+        let directory = directory.to_string();
+        // If the deletion fails, the servers delete the empty container later.
+        tokio::spawn(async move { tree.reap(&directory, witnessed).await });
+    }
+}
