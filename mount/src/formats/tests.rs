@@ -72,8 +72,17 @@ fn releases_with_and_without_an_extension_understand_each_other() {
     assert_eq!(numbers(whole), None, "half an extension");
 }
 
-/// The releases whose mounts `samples/record.py` has recorded, with formats 1 to 7.
-const RELEASES: [&str; 7] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"];
+/// The releases whose mounts `samples/record.py` has recorded, each with its newest format.
+const RELEASES: [(&str, usize); 8] = [
+    ("0.2.0", 1),
+    ("0.3.0", 2),
+    ("0.4.0", 3),
+    ("0.5.0", 4),
+    ("0.6.0", 5),
+    ("0.7.0", 6),
+    ("0.8.0", 7),
+    ("0.9.0", 7),
+];
 
 fn sample(release: &str, message: &str) -> Vec<u8> {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/formats/samples");
@@ -82,7 +91,7 @@ fn sample(release: &str, message: &str) -> Vec<u8> {
 
 #[test]
 fn the_messages_of_each_release_are_read_and_written_byte_for_byte() {
-    for (appended, release) in RELEASES.into_iter().enumerate() {
+    for (release, format) in RELEASES {
         let offer = sample(release, "offer");
         assert!(encode(Decoder(&offer).offer().unwrap()).unwrap().starts_with(&offer), "{release}");
         let state = sample(release, "state");
@@ -91,7 +100,7 @@ fn the_messages_of_each_release_are_read_and_written_byte_for_byte() {
         let parts =
             [encode(v1), encode(v2), encode(v3), encode(v4), encode(v5), encode(v6), encode(v7)]
                 .map(Result::unwrap);
-        assert_eq!(parts[..=appended].concat(), state, "{release}");
+        assert_eq!(parts[..format].concat(), state, "{release}");
     }
 }
 
@@ -117,7 +126,7 @@ fn lasting_parts(state: &mut (v1::SavedFilesystem, Extensions)) -> [Vec<u8>; 7] 
 
 #[tokio::test]
 async fn the_state_of_each_release_survives_the_working_types() {
-    for release in RELEASES {
+    for (release, _) in RELEASES {
         let bytes = sample(release, "state");
         let (handover, extensions) = Decoder(&bytes).state::<v1::Handover>().unwrap();
         let mut state = (handover.mount.filesystem, extensions);
