@@ -23,11 +23,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
 use fuser::Errno;
-use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::Notify;
 use znodefs::Stat;
 
 use crate::failure::{Result, require};
+use crate::kernel::mutex::{MappedMutexGuard, Mutex, MutexGuard, order};
 use crate::kernel::{Forget, Kernel, Timer};
 use crate::tree::{Content, Znode};
 use inode_table::InodeTable;
@@ -45,11 +45,10 @@ const LISTING_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 type ListingGuard = tokio::sync::OwnedMutexGuard<()>;
 
 pub(crate) struct Cache {
-    view: Mutex<KernelView>,
+    view: Mutex<KernelView, order::View>,
     clock: Arc<dyn Timer>,
     kernel: OnceLock<Arc<dyn Kernel>>,
     pub paged: PagedFiles,
-    /// Lock order: the view first.
     pub file_times: Mutex<file_times::FileTimes>,
     task_ready: Notify,
     sweep_due: Notify,
@@ -163,6 +162,7 @@ impl Cache {
     }
 
     /// Locks the view at the current time. Never hold it across an await.
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn lock(&self) -> LockedView<'_> {
         let mut view = self.view.lock();
         view.replies.now = self.clock.now();
@@ -170,10 +170,12 @@ impl Cache {
     }
 
     /// Locks the view to read its inodes.
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn inodes(&self) -> impl Deref<Target = InodeTable> {
         MutexGuard::map(self.view.lock(), |view| &mut view.inodes)
     }
 
+    #[cfg_attr(debug_assertions, track_caller)]
     fn replies(&self) -> MappedMutexGuard<'_, ReplyCache> {
         let mut replies = MutexGuard::map(self.view.lock(), |view| &mut view.replies);
         replies.now = self.clock.now();
@@ -250,6 +252,7 @@ impl Cache {
 
     /// Returns the current moment. Take it before a request, to decide later whether the reply may
     /// be cached.
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn moment(&self) -> Moment {
         self.view.lock().replies().moment()
     }
@@ -260,16 +263,19 @@ impl Cache {
         Arrival { cache: self, begun: self.view.lock().announcer.changes.begin_arrival() }
     }
 
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn inode(&self, number: u64) -> Result<Inode> {
         Ok(self.inodes().get(number).cloned().ok_or(Errno::ESTALE)?)
     }
 
     /// Returns an inode whose znode exists. After `ESTALE` the kernel looks up the name again.
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn live_inode(&self, number: u64) -> Result<Inode> {
         let inode = self.inode(number)?;
         require(inode.is_live(), Errno::ESTALE).map(|()| inode)
     }
 
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn directory(&self, number: u64) -> Result<Inode> {
         let inode = self.inode(number)?;
         require(inode.shape.is_directory(), Errno::ENOTDIR)?;
@@ -277,6 +283,7 @@ impl Cache {
     }
 
     /// Returns the inode that the kernel holds under a name.
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn find(&self, parent: u64, name: &str) -> Option<Inode> {
         self.inodes().find(parent, name).cloned()
     }

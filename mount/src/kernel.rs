@@ -1,6 +1,8 @@
 //! What the file system needs from its machine: clocks, a kernel that invalidates cached data, and
 //! a way to replay remote changes on the mountpoint. The simulator implements them too.
+//! [`mutex`] has the mutex of all higher layers.
 
+pub(crate) mod mutex;
 #[cfg(test)]
 pub(crate) mod paused;
 pub(crate) mod system;

@@ -17,13 +17,13 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 
 use fuser::Errno;
-use parking_lot::{Mutex, MutexGuard};
 use znodefs::client::Operations;
 use znodefs::program::log::Limiter;
 use znodefs::{Stat, Zxid};
 
 use crate::caller::processes::{Opening, ProcessId, Processes};
 use crate::failure::{Attempt, Failure, Result};
+use crate::kernel::mutex::{Mutex, MutexGuard, order};
 use crate::tree::Tree;
 use crate::tree::own_znode::OwnZnode;
 use crate::tree::rename::NewStats;
@@ -38,7 +38,7 @@ type Openings = Arc<dyn Fn(u64) -> Vec<Opening> + Send + Sync>;
 pub(crate) struct Locks {
     pub tree: Tree,
     pub queues: Queues,
-    registry: Arc<Mutex<Registry>>,
+    registry: Arc<Mutex<Registry, order::Registry>>,
     pub processes: Arc<dyn Processes>,
     openings: Openings,
     /// The `st_dev` of the mount, by which its files are recognized in `/proc`.
@@ -52,9 +52,7 @@ pub(crate) struct Locks {
     /// left.
     background_tasks: Arc<()>,
     deletions: Mutex<Vec<Weak<OwnZnode>>>,
-    /// Lock order: `ephemerals`, then `registry`.
-    ephemerals: Mutex<ephemerals::Ephemerals>,
-    /// Lock order: `registry`, then `refusals`.
+    ephemerals: Mutex<ephemerals::Ephemerals, order::Ephemerals>,
     refusals: Mutex<refusals::Refusals>,
     warnings: Mutex<Limiter<(warnings::Topic, String)>>,
 }
@@ -90,7 +88,7 @@ impl Locks {
         openings: Openings,
         is_fencing: bool,
     ) -> Locks {
-        let registry = Arc::<Mutex<Registry>>::default();
+        let registry = Arc::<Mutex<Registry, order::Registry>>::default();
         Locks {
             queues: Queues::new(&tree, registry.clone()),
             tree,
@@ -108,6 +106,7 @@ impl Locks {
         }
     }
 
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn registry(&self) -> MutexGuard<'_, Registry> {
         let mut registry = self.registry.lock();
         registry.enter(self.tree.live_session());

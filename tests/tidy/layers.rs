@@ -119,6 +119,22 @@ fn imports_are_found_in_every_spelling() {
 }
 
 #[test]
+fn the_mutexes_of_the_mount_take_part_in_the_lock_order() {
+    // The helper's pool is in another process, and the last two exist only in tests.
+    let others =
+        ["kernel/mutex.rs", "inotify/helper/pool.rs", "kernel/paused.rs", "tree/in_memory.rs"];
+    let is_unchecked = |line: &str| {
+        ["parking_lot::", "std::sync::"].iter().any(|source| line.contains(source))
+            && line.contains("Mutex")
+    };
+    let files = code_below("mount/src").into_iter();
+    let files = files.filter(|(path, _)| !others.iter().any(|other| path.ends_with(other)));
+    let unchecked = files.filter(|(_, code)| code.lines().any(is_unchecked));
+    let findings = unchecked.map(|(path, _)| path.display().to_string());
+    assert_none("use the Mutex of kernel::mutex", findings.collect());
+}
+
+#[test]
 fn each_job_of_the_mount_has_one_place() {
     let jobs: [(&str, &[&str]); 3] = [
         ("\"/proc", &["caller"]),

@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use parking_lot::Mutex;
 use znodefs::client::Operations;
 use znodefs::path;
 
@@ -22,6 +21,7 @@ use super::Inode;
 use super::reader::Reader;
 use crate::failure::Result;
 use crate::kernel::Waiting;
+use crate::kernel::mutex::Mutex;
 use crate::tree::{Shape, Znode};
 use plan::{Need, is_missing, is_worth_listing};
 use trails::Trails;
@@ -29,7 +29,6 @@ use walk::Walks;
 
 pub(crate) struct Prefetcher {
     reader: Reader,
-    /// Lock order: the view first, then `walks` or `trails`.
     walks: Mutex<Walks>,
     trails: Mutex<Trails>,
     values_requested: AtomicUsize,

@@ -6,11 +6,10 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::Moment;
 use crate::formats::v1::SavedRecent;
 use crate::formats::{Convert, Map, convert, v1};
+use crate::kernel::mutex::Mutex;
 use crate::options::limit::Limit;
 
 /// The maximum number of entries.

@@ -9,7 +9,6 @@ use lru::LruCache;
 use nix::errno::Errno::{EMFILE, ENFILE, ENOMEM, ENOSYS};
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
-use parking_lot::Mutex;
 use procfs_core::process::Stat;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -22,6 +21,7 @@ use super::system_call::{
 use super::{Caller, exists, inode_of, is_thread_of, number_of, numbers_in};
 use super::{mounts, stat_of, status_of, warn_invisible};
 use crate::kernel::Waiting;
+use crate::kernel::mutex::Mutex;
 use crate::kernel::system::{Descriptor, pidfd_open};
 
 /// The maximum number of ancestors. PIDs that are reused during the search could form a cycle.

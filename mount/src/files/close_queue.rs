@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 use znodefs::SessionId;
 
@@ -15,6 +14,7 @@ use super::{FileHandle, OpenFiles};
 use crate::caller::Caller;
 use crate::formats::v5::SavedClose;
 use crate::formats::{Convert, convert, v5};
+use crate::kernel::mutex::Mutex;
 use crate::locks::table::LockKey;
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -14,7 +14,6 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use fuser::Errno;
-use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockReadGuard};
 use znodefs::client::{Error, Operations};
 use znodefs::{ErrorCode, Stat};
@@ -34,6 +33,7 @@ use crate::cache::view::aliases::Relayed;
 use crate::cache::{Arrival, Cache, Inode, Moment, Outcome};
 use crate::caller::is_thread_of;
 use crate::failure::{Failure, Result};
+use crate::kernel::mutex::{Mutex, order};
 use crate::locks::Locks;
 use crate::locks::registry::{Fence, Lock};
 use crate::metadata::permission::ProvedIdentities;
@@ -92,9 +92,9 @@ pub(crate) struct Committer {
     renaming: RwLock<()>,
     pub(super) changes: AtomicU64,
     commits: AtomicU64,
-    rewrites: Mutex<Rewrites>,
+    rewrites: Mutex<Rewrites, order::Rewrites>,
     losses: Mutex<Losses>,
-    pub incomplete: Mutex<IncompleteFiles>,
+    pub incomplete: Mutex<IncompleteFiles, order::Incomplete>,
 }
 
 impl Committer {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use fuser::Errno;
-use parking_lot::{Mutex, MutexGuard};
 use znodefs::SessionId;
 
 use super::handles::Handles;
@@ -14,6 +13,7 @@ use crate::cache::Inode;
 use crate::caller::processes::Opening;
 use crate::failure::{Result, require};
 use crate::formats::{convert, v1};
+use crate::kernel::mutex::{Mutex, MutexGuard, order};
 use crate::locks::registry::Fence;
 use crate::metadata::Times;
 
@@ -24,7 +24,7 @@ pub(crate) type OpenFiles = Handles<FileHandle>;
 pub struct FileHandle {
     pub inode: u64,
     pub(crate) opening: Opening,
-    pub(super) state: Mutex<OpenFile>,
+    pub(super) state: Mutex<OpenFile, order::FileState>,
     /// Serializes commits.
     pub(crate) committing: tokio::sync::Mutex<()>,
     /// The sequence numbers of this handle's last change and of its last truncation to zero. All
@@ -33,8 +33,8 @@ pub struct FileHandle {
     pub(super) emptied: AtomicU64,
     /// The session that owned the znode when it was opened, if it was ephemeral.
     pub(super) owner: Option<SessionId>,
-    pub(super) lock: Mutex<Option<LockMark>>,
-    pub(super) fences: Mutex<Fences>,
+    pub(super) lock: Mutex<Option<LockMark>, order::FileLock>,
+    pub(super) fences: Mutex<Fences, order::FileFences>,
     pub(super) times: Mutex<Option<PendingTimes>>,
     pub(super) is_limit_logged: AtomicBool,
     /// The reason that was last logged for dropping this handle's buffered data.
@@ -64,15 +64,18 @@ impl FileHandle {
     }
 
     /// Locks the state. Never hold the guard across an await.
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn state(&self) -> MutexGuard<'_, OpenFile> {
         self.state.lock()
     }
 
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn lock_mark(&self) -> MutexGuard<'_, Option<LockMark>> {
         self.lock.lock()
     }
 
-    /// Locks the fences of the buffered changes. Lock order: `state`, then `fences`.
+    /// Locks the fences of the buffered changes.
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn fences(&self) -> MutexGuard<'_, Fences> {
         self.fences.lock()
     }

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
 use crate::formats::v1::SavedHandles;
+use crate::kernel::mutex::{Mutex, order};
 
-pub(crate) struct Handles<T>(Mutex<Tables<T>>);
+pub(crate) struct Handles<T>(Mutex<Tables<T>, order::Handles>);
 
 struct Tables<T> {
     last: u64,

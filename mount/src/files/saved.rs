@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use parking_lot::Mutex;
 use znodefs::Zxid;
 
 use super::FileHandle;
@@ -13,6 +12,7 @@ use super::open_file::usage::Usage;
 use crate::formats::Convert;
 use crate::formats::v1::{self, SavedFile, SavedHandles};
 use crate::formats::v2::FileAdditions;
+use crate::kernel::mutex::Mutex;
 use crate::locks::registry::{Fence, Registry};
 
 impl FileHandle {

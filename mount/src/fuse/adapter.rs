@@ -17,7 +17,6 @@ use fuser::{
     ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
     Request, TimeOrNow, WriteFlags,
 };
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use znodefs::recipe::LockMode;
 
@@ -26,6 +25,7 @@ use super::reply::Reply;
 use super::route::Router;
 use crate::cache::listing::DirectoryEntry;
 use crate::caller::Caller;
+use crate::kernel::mutex::Mutex;
 use crate::locks::queues::LockRequest;
 use crate::locks::table::LockKey;
 use crate::metadata::AttributeChange;

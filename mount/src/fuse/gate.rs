@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Condvar;
+
+use crate::kernel::mutex::{Mutex, MutexGuard};
 
 #[derive(Default)]
 pub(crate) struct Gate {
@@ -58,7 +60,7 @@ impl Gate {
         let mut state = self.state.lock();
         while *state != Admission::Open {
             *state = Admission::Closed;
-            self.opened.wait(&mut state);
+            self.opened.wait(MutexGuard::for_wait(&mut state));
         }
     }
 

@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use fuser::Errno;
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 use znodefs::client::Operations;
 
@@ -22,6 +21,7 @@ use crate::cache::ROOT;
 use crate::caller::Caller;
 use crate::failure::Result;
 use crate::files::close_queue::{Close, QueuedClose, Ticket};
+use crate::kernel::mutex::Mutex;
 use crate::ops::access::want;
 use crate::ops::files::close::hard;
 use crate::ops::{Filesystem, lookup};

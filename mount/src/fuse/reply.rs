@@ -8,10 +8,10 @@ use fuser::{
     Errno, FileHandle, FopenFlags, Generation, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
     ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
 };
-use parking_lot::Mutex;
 use znodefs::recipe::LockMode;
 
 use super::call::{Answer, Space};
+use crate::kernel::mutex::Mutex;
 use crate::locks::table::Range;
 use crate::naming::NAME_LENGTH_MAX;
 use crate::ops::cacheable::LookupOutcome;

@@ -14,6 +14,7 @@ use znodefs::{SessionId, Zxid};
 use crate::cache::view::ViewInput;
 use crate::events::echo::EchoFilter;
 use crate::formats::{convert, v1};
+use crate::kernel::mutex::Mutex;
 use crate::ops::{Filesystem, locking};
 use crate::tree::stale::Stale;
 use crate::tree::{PendingReply, Service};
@@ -178,8 +179,8 @@ impl Servers {
 pub struct EventStream {
     filesystem: OnceLock<Weak<Filesystem>>,
     stale: OnceLock<Arc<Stale>>,
-    servers: parking_lot::Mutex<Servers>,
-    position: parking_lot::Mutex<EventPosition>,
+    servers: Mutex<Servers>,
+    position: Mutex<EventPosition>,
 }
 
 /// A position in the stream of watch events: the last zxid, and how many of its events have

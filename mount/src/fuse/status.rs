@@ -6,7 +6,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileType};
-use parking_lot::Mutex;
 use znodefs::client::{SessionState, format_address};
 
 use super::call::{Answer, Call};
@@ -16,6 +15,7 @@ use crate::failure::{Result, require};
 use crate::files::handles::Handles;
 use crate::files::open_file::{OpenMode, slice};
 use crate::inotify::supervisor::{EventsDefect, ReplayHelper};
+use crate::kernel::mutex::Mutex;
 use crate::naming;
 use crate::ops::Filesystem;
 use crate::ops::access::want;

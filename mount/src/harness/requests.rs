@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use fuser::{Errno, FileAttr};
 use futures_util::future::{Either, select};
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{
@@ -18,6 +17,7 @@ use super::{
 use crate::fuse::call::{Answer, Call, Space};
 use crate::fuse::interruption::NoSignals;
 use crate::fuse::route::Router;
+use crate::kernel::mutex::Mutex;
 use crate::locks::{queues::Obstacle, table::Range};
 
 const ANONYMOUS: Caller = Caller { uid: 0, gid: 0, thread: 0 };
@@ -87,7 +87,7 @@ impl CacheableRequests {
         offset: u64,
         room: usize,
     ) -> Result<(Vec<DirectoryEntry>, Option<u64>)> {
-        let entries = Arc::new(Mutex::new(Vec::new()));
+        let entries = Arc::<Mutex<Vec<_>>>::default();
         let buffer = entries.clone();
         let add = Box::new(move |entry: &DirectoryEntry| {
             let mut buffer = buffer.lock();

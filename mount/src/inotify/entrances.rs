@@ -11,10 +11,10 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 use nix::sys::statfs::fstatfs;
-use parking_lot::Mutex;
 
 use crate::caller::mounts::{MountEntry, foreign_mounts_of, mounts_of};
 use crate::kernel::Timer;
+use crate::kernel::mutex::Mutex;
 use crate::kernel::system::{SystemTimer, statx};
 
 /// A magic `f_files` that statfs(2) returns only to the mount's own helper, which recognizes its

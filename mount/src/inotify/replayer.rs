@@ -8,7 +8,6 @@ mod steps;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedRwLockWriteGuard, OwnedSemaphorePermit, RwLock, Semaphore};
 use znodefs::client::Operations;
 use znodefs::{ErrorCode, Zxid, path};
@@ -23,6 +22,7 @@ use crate::cache::{Cache, ReplayProgress};
 use crate::events::echo::ZnodeChangeKind;
 use crate::events::remote_changes::{PendingChange, Replay, ReplayBatch};
 use crate::failure::{Attempt, Result, Unless};
+use crate::kernel::mutex::{Mutex, MutexGuard};
 use crate::kernel::{Kernel, ReplayAction, ReplayCommand};
 use crate::naming;
 use crate::options::limit::Limit;
@@ -102,7 +102,8 @@ impl Replayer {
         self.turns.take_turn(vec![(directory, purpose)], conflict).await
     }
 
-    /// Locks the intents of the helper's pending commands. Lock order: the view first.
+    /// Locks the intents of the helper's pending commands.
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn intents(&self) -> MutexGuard<'_, Intents> {
         self.intents.lock()
     }

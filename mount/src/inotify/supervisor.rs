@@ -10,11 +10,11 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::helper::{Order, ROLE, UNNUMBERED};
 use crate::caller::is_thread_of;
+use crate::kernel::mutex::{Mutex, order};
 use crate::kernel::system::{receive, send};
 use crate::kernel::{ReplayAction, ReplayCommand, ReplayError};
 use crate::naming;
@@ -74,7 +74,7 @@ struct SharedHelper {
     /// The pending orders by number. Dropping a sender wakes the waiting task.
     waiting: Mutex<HashMap<u64, oneshot::Sender<i32>>>,
     /// The helper's standard input while it is running.
-    pipe: Mutex<Option<ChildStdin>>,
+    pipe: Mutex<Option<ChildStdin>, order::HelperPipe>,
     is_stopped: AtomicBool,
 }
 

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::MutexGuard;
 use znodefs::path::is_within;
 use znodefs::{SessionId, escape};
 
 use super::Locks;
 use super::registry::LockId;
 use crate::formats::{convert, v6};
+use crate::kernel::mutex::MutexGuard;
 
 /// How long a file stays listed unless it is made again.
 const LISTED_FOR: Duration = Duration::from_secs(60 * 60);
@@ -117,6 +117,7 @@ impl Ephemerals {
 
 impl Locks {
     /// Locks the table, after logging the files that have ended with a session.
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn ephemerals(&self) -> MutexGuard<'_, Ephemerals> {
         let mut ephemerals = self.ephemerals.lock();
         let ended = ephemerals.enter(self.tree.live_session(), self.tree.now());

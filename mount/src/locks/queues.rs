@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use fuser::Errno;
 use lru::LruCache;
-use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use znodefs::ErrorCode;
 use znodefs::client::{Error, Operations};
@@ -23,6 +22,7 @@ use crate::caller::Caller;
 use crate::caller::signals::interrupted;
 use crate::failure::{Failure, Result, require};
 use crate::formats::{convert, v1};
+use crate::kernel::mutex::{Mutex, MutexGuard, order};
 use crate::tree::Tree;
 use take_over::{TakeOverState, Waiter};
 
@@ -68,19 +68,18 @@ pub(crate) struct Queues {
 }
 
 struct SharedQueues {
-    table: Mutex<LockTable>,
+    table: Mutex<LockTable, order::LockTable>,
     take_over: TakeOverState,
     host: String,
     /// When this mount last created a contender in each lock queue, by the queue's path.
     entered: Mutex<LruCache<String, Duration>>,
-    /// Lock order: `table`, then `registry`.
-    registry: Arc<Mutex<Registry>>,
+    registry: Arc<Mutex<Registry, order::Registry>>,
     /// Whether missing permissions were logged.
     is_refusal_logged: AtomicBool,
 }
 
 impl Queues {
-    pub(super) fn new(tree: &Tree, registry: Arc<Mutex<Registry>>) -> Queues {
+    pub(super) fn new(tree: &Tree, registry: Arc<Mutex<Registry, order::Registry>>) -> Queues {
         let host = nix::sys::utsname::uname()
             .map_or_else(|_| "localhost".into(), |name| name.nodename().to_string_lossy().into());
         let shared = SharedQueues {
@@ -96,6 +95,7 @@ impl Queues {
 
     /// Locks the table of local locks. Pass contenders that are removed from it to
     /// [`Queues::release`].
+    #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn table(&self) -> MutexGuard<'_, LockTable> {
         self.shared.table.lock()
     }

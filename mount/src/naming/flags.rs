@@ -3,9 +3,8 @@
 
 use std::collections::HashSet;
 
-use parking_lot::Mutex;
-
 use super::suffix::Suffix;
+use crate::kernel::mutex::Mutex;
 
 const SPECIAL: i32 = libc::O_NOATIME | libc::O_NONBLOCK | libc::O_ASYNC;
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use fuser::{Errno, FileType};
-use parking_lot::Mutex;
 use znodefs::{ErrorCode, path};
 
 use crate::cache::listing::{DirectoryEntry, DirectoryListing, EntryKind, Item};
@@ -16,6 +15,7 @@ use crate::cache::{Cache, Dentry, Inode, Moment, Outcome};
 use crate::events::announced::KINDS_MAX;
 use crate::failure::{Result, Unless};
 use crate::files::handles::Handles;
+use crate::kernel::mutex::Mutex;
 use crate::tree::stale::Read;
 use crate::tree::{Shape, Tree};
 

@@ -12,13 +12,13 @@ pub(crate) mod holder_names;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::Mutex;
 use znodefs::ErrorCode::{InvalidAcl, NodeExists, NotReadOnly, ThrottledOp};
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, Permissions, SessionId};
 
 use super::{PendingReply, Tree};
+use crate::kernel::mutex::Mutex;
 use crate::metadata::Metadata;
 use crate::naming::MARKER_PREFIX;
 

@@ -4,8 +4,9 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+
+use crate::kernel::mutex::Mutex;
 
 /// The keys with pending changes. A semaphore without permits is closed when its change has
 /// ended. Unlike a watch channel, it wakes its waiters in a fixed order, as the simulator needs.

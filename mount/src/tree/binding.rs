@@ -14,6 +14,7 @@ use super::context::Context;
 use super::{Target, Tree};
 use crate::failure::Result;
 use crate::kernel::Waiting;
+use crate::kernel::mutex::Mutex;
 
 /// A precondition of changes, such as that the caller still has its locks. The check may read the
 /// tree, but not change it. It returns the znodes, by paths that include the chroot, whose deletion
@@ -58,7 +59,7 @@ impl Tree {
         let (sent, was_sent) = oneshot::channel();
         let next = async { Some(was_sent.await.ok().map(|()| next())?.await) };
         let mut context = Context::current();
-        context.on_send = Some(Arc::new(Some(sent).into()));
+        context.on_send = Some(Arc::new(Mutex::new(Some(sent))));
         join(context.scope(work), next).await
     }
 

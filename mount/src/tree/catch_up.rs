@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use znodefs::client::Operations;
 
 use super::{CallProgress, Tree};
 use crate::failure::Result;
+use crate::kernel::mutex::Mutex;
 
 /// How long a `sync` waits for the one before it, so that calls can join it. In an outage their
 /// timeouts must not add up.

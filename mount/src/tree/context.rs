@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use znodefs::SessionId;
 
 use super::Condition;
+use crate::kernel::mutex::Mutex;
 
 tokio::task_local! {
     static CONTEXT: Context;

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::Errno;
-use parking_lot::Mutex;
 use znodefs::ErrorCode::{
     BadVersion, InvalidAcl, NoAuth, NoNode, NodeExists, NotReadOnly, ThrottledOp,
 };
@@ -29,6 +28,7 @@ use super::change::{next_version, unknown_outcome};
 use super::{Target, Tree};
 use crate::failure::{Failure, Result, Unless};
 use crate::formats::{convert, v1};
+use crate::kernel::mutex::Mutex;
 use crate::naming::MARKER_PREFIX;
 
 /// The host's name. It is the first line of each marker's data, from which `znoded history` learns

@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::Errno;
-use parking_lot::Mutex;
 use znodefs::client::Error;
 use znodefs::wire::Request;
 
 use super::{CallProgress, PendingReply, Tree};
 use crate::failure::Result;
+use crate::kernel::mutex::Mutex;
 use crate::naming::MARKER_PREFIX;
 
 /// How long to wait for a server before falling back to cached attributes. Most reconnections are

@@ -10,7 +10,6 @@ use std::future::ready;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 use znodefs::client::{Delivery, Error, Reply, SessionState};
 use znodefs::recipe::lock_directory::is_lock_directory;
@@ -22,6 +21,7 @@ use crate::formats::v1::SavedStale;
 use crate::formats::v7::Format7;
 use crate::formats::{Convert, convert, v1};
 use crate::kernel::Timer;
+use crate::kernel::mutex::Mutex;
 use crate::metadata::permission::ProvedIdentities;
 use crate::options::limit::Limit;
 use downloads::Downloads;
@@ -61,7 +61,6 @@ pub(crate) struct Stale {
     clock: Arc<dyn Timer>,
     /// The session, to ask whether the servers reject its certificate. Set by [`Tree::with_stale`].
     service: Option<Weak<dyn Service>>,
-    /// Lock order: the view first, then this mutex.
     state: Mutex<StaleState>,
     refresh_due: Notify,
     disconnected: Notify,

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use znodefs::ErrorCode::{BadVersion, NoAuth, NoNode};
 use znodefs::client::{Error, Operations};
 use znodefs::path::is_within;
@@ -17,6 +16,7 @@ use znodefs::{Acl, ErrorCode, OpCode, Stat, Zxid};
 use super::Tree;
 use super::barriers::Barrier;
 use crate::failure::{Failure, Result, Unless};
+use crate::kernel::mutex::Mutex;
 
 /// How long the mount checks the identity of znodes itself after a leader has lacked that
 /// extension. A later leader may support it.

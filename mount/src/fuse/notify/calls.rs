@@ -6,8 +6,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
+
+use crate::kernel::mutex::Mutex;
 
 /// How long queued notifications wait for a busy thread before another thread starts.
 const QUEUE_TIMEOUT: Duration = Duration::from_millis(2);
@@ -64,7 +65,7 @@ mod tests {
     async fn blocked_calls_hold_no_others_up() {
         let calls = Calls::default();
         let barrier = Arc::new(std::sync::Barrier::new(5));
-        let threads = Arc::new(Mutex::new(HashSet::new()));
+        let threads = Arc::<Mutex<HashSet<_>>>::default();
         let call = |_| {
             let barrier = barrier.clone();
             let threads = threads.clone();

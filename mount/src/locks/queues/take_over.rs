@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use znodefs::client::{Error, Operations};
 use znodefs::recipe::LockTicket;
@@ -18,6 +17,7 @@ use super::{LockRequest, Queues};
 use crate::caller::Caller;
 use crate::formats::v1::SavedQueues;
 use crate::formats::{Convert, convert, v1};
+use crate::kernel::mutex::Mutex;
 use crate::locks::table::LockTable;
 use crate::naming::OWN_ZNODE;
 

@@ -12,13 +12,13 @@ use std::sync::Arc;
 
 use fuser::Errno;
 use lru::LruCache;
-use parking_lot::Mutex;
 
 use crate::cache::Inode;
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
 use crate::caller::program::Program;
 use crate::failure::{Result, require};
+use crate::kernel::mutex::Mutex;
 use crate::ops::Filesystem;
 
 const THREADS_MAX: NonZeroUsize = NonZeroUsize::new(1024).unwrap();

@@ -3,6 +3,7 @@
 use super::{Listings, OpenDirectory};
 use crate::formats::Convert;
 use crate::formats::v1::{SavedDirectory, SavedHandles};
+use crate::kernel::mutex::Mutex;
 
 impl Listings {
     /// Returns the open directories for a take-over. No `READDIR` may be pending.
@@ -19,7 +20,7 @@ impl Listings {
             inode,
             listing: tokio::sync::Mutex::new(Convert::from_saved(listing)),
             is_kept,
-            given: parking_lot::Mutex::new(Convert::from_saved(given)),
+            given: Mutex::new(Convert::from_saved(given)),
         });
     }
 }

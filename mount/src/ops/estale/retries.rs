@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+
+use crate::kernel::mutex::Mutex;
 
 /// How long after a thread's `ESTALE` or last lookup its requests count as the ESTALE retry.
 const RETRY_WINDOW: Duration = Duration::from_secs(1);

@@ -4,10 +4,10 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use znodefs::client::Operations;
 
 use crate::caller::{Caller, exists};
+use crate::kernel::mutex::Mutex;
 use crate::locks::warnings::Topic;
 use crate::ops::Filesystem;
 

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use znodefs::Zxid;
 use znodefs::client::{Delivery, FilterNews, SessionState, Sink};
 use znodefs::wire::WatchedEvent;
@@ -14,6 +13,7 @@ use znodefs::wire::filter::{Description, EventDetail};
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Detected, RenameDetector};
 use crate::fuse::session::{EventPosition, EventStream, RootEvents};
+use crate::kernel::mutex::{Mutex, order};
 
 /// The maximum number of watch events to record during a take-over. Beyond that, a comparison finds
 /// the changes.
@@ -117,7 +117,7 @@ enum Delayed {
 pub(super) struct Backlog {
     outside: RootEvents,
     events: Arc<EventStream>,
-    delayed: Arc<Mutex<Option<Vec<Delayed>>>>,
+    delayed: Arc<Mutex<Option<Vec<Delayed>>, order::TakeOver>>,
 }
 
 impl Sink for Backlog {

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use parking_lot::Mutex;
 use znodefs::Zxid;
 use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Error, Operations};
 use znodefs::wire::{AddWatchMode, Request, WatchedEvent};
 
 use super::Offer;
 use super::gap::Recording;
+use crate::kernel::mutex::{Mutex, order};
 use crate::ops::Filesystem;
 use crate::process::plan::MountPlan;
 use crate::process::session;
@@ -26,7 +26,7 @@ const FOLLOW_ROUNDS_MAX: u32 = 32;
 
 pub(super) struct ProbeSession {
     pub client: Client,
-    pub recording: Arc<Mutex<Recording>>,
+    pub recording: Arc<Mutex<Recording, order::TakeOver>>,
 }
 
 impl ProbeSession {
@@ -42,7 +42,7 @@ impl ProbeSession {
         if is_outage {
             options.connect_timeout = Some(OUTAGE_LIMIT);
         }
-        let recording = Arc::<Mutex<Recording>>::default();
+        let recording = Arc::<Mutex<Recording, order::TakeOver>>::default();
         let recorder = recording.clone();
         let sink = move |delivery: Delivery<'_>| recorder.lock().record(delivery);
         let client = match Client::connect_with_sink(servers, options, sink).await {

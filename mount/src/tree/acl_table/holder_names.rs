@@ -3,13 +3,13 @@
 //! mount takes a lock, it deletes the names of those that have ended. Names are only for people, so
 //! no call waits for one or fails with it.
 
-use parking_lot::Mutex;
 use znodefs::client::Operations;
 use znodefs::metadata::{HOLDER_ELSEWHERE, holder, holder_path};
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, Permissions, Zxid};
 
+use crate::kernel::mutex::Mutex;
 use crate::tree::{Tree, Znode};
 
 /// The paths and czxids of the locks whose holders this process has named.

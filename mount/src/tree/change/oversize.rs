@@ -9,11 +9,11 @@ use std::future::ready;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use parking_lot::Mutex;
 use znodefs::OpCode;
 use znodefs::client::Error;
 use znodefs::wire::{Encode, Request};
 
+use crate::kernel::mutex::Mutex;
 use crate::naming::MARKER_PREFIX;
 use crate::tree::{PendingReply, Tree};
 

@@ -1,0 +1,115 @@
+//! The order of the mount's mutexes, and its check.
+//!
+//! A thread that holds a mutex may only lock those of later ranks. The check runs in builds with
+//! debug assertions, if `ZNODEFS_CHECK_LOCKS` is set. It finds a wrong order without a deadlock.
+//! The asynchronous locks of tokio are not its concern: no guard of ours lives across an await.
+
+/// A place in the lock order.
+pub(crate) trait Rank {
+    const POSITION: u8;
+}
+
+macro_rules! order {
+    ($($(#[$doc:meta])* $rank:ident,)*) => {
+        enum Position { $($rank,)* }
+        $(
+            $(#[$doc])*
+            #[derive(Debug)]
+            pub(crate) struct $rank;
+
+            impl Rank for $rank {
+                const POSITION: u8 = Position::$rank as u8;
+            }
+        )*
+    };
+}
+
+order! {
+    /// The events that a take-over holds back, or records.
+    TakeOver,
+    /// The files that have lost data.
+    Incomplete,
+    Ephemerals,
+    LockTable,
+    Registry,
+    View,
+    /// A table of open files or directories.
+    Handles,
+    /// The value and the buffer of an open file.
+    FileState,
+    FileLock,
+    FileFences,
+    Rewrites,
+    /// The pipe to the replay helper.
+    HelperPipe,
+    /// Every mutex that names no rank. Its holder locks nothing else.
+    Leaf,
+}
+
+/// Counts a mutex as held by this thread, until the drop. It is empty in a release.
+pub(super) struct Held(#[cfg(debug_assertions)] Option<u8>);
+
+impl Held {
+    /// # Panics
+    ///
+    /// If the check is on, and this thread holds a mutex of this rank or a later one.
+    #[cfg(debug_assertions)]
+    #[track_caller]
+    pub(super) fn check(position: u8, name: &'static str) -> Held {
+        Held(checked::enter(position, name))
+    }
+
+    #[cfg(not(debug_assertions))]
+    pub(super) fn check(_: u8, _: &'static str) -> Held {
+        Held()
+    }
+}
+
+#[cfg(debug_assertions)]
+mod checked {
+    use std::cell::Cell;
+    use std::panic::Location;
+    use std::sync::LazyLock;
+
+    use super::{Held, Position};
+
+    /// The quick start runs the build of the tests, without this variable.
+    static IS_ON: LazyLock<bool> =
+        LazyLock::new(|| cfg!(test) || std::env::var_os("ZNODEFS_CHECK_LOCKS").is_some());
+
+    /// The type that a mutex protects, and where it was locked.
+    type Locking = (&'static str, &'static Location<'static>);
+
+    const RANKS: usize = Position::Leaf as usize + 1;
+
+    thread_local! {
+        /// The mutex of each rank that this thread holds.
+        static HELD: [Cell<Option<Locking>>; RANKS] = const { [const { Cell::new(None) }; RANKS] };
+    }
+
+    #[track_caller]
+    pub(super) fn enter(position: u8, name: &'static str) -> Option<u8> {
+        if !*IS_ON {
+            return None;
+        }
+        let place = Location::caller();
+        let later = HELD.with(|held| held[position.into()..].iter().find_map(Cell::get));
+        if let Some((outer, outer_place)) = later {
+            panic!(
+                "lock order violated: {place} locks {name}, while this thread holds {outer} from \
+                 {outer_place} (see {})",
+                file!()
+            );
+        }
+        HELD.with(|held| held[usize::from(position)].set(Some((name, place))));
+        Some(position)
+    }
+
+    impl Drop for Held {
+        fn drop(&mut self) {
+            if let Some(position) = self.0 {
+                HELD.with(|held| held[usize::from(position)].set(None));
+            }
+        }
+    }
+}
