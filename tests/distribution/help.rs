@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use znodefs_tests::mount::options::Check;
 use znodefs_tests::{Ran, Shell, binary};
 
 use crate::manual::commands;
@@ -65,5 +66,21 @@ fn the_usual_guesses_lead_to_the_right_command() {
     for (program, help) in [("znode", "-h"), ("znoded", "backup --help"), ("znoded", "restore -h")]
     {
         assert!(run(program, help).ok().contains("undo"), "{program} {help}");
+    }
+}
+
+#[test]
+fn each_mount_option_is_drawn_or_excused() {
+    let help = Command::new(binary("znode-mount")).arg("--help").output().unwrap();
+    let help = String::from_utf8(help.stdout).unwrap();
+    let table = help.lines().skip_while(|line| !line.starts_with("  ro, rw"));
+    let rows = table.map_while(|line| Some(line.strip_prefix("  ")?.split_once("  ")?.0));
+    let options = rows.flat_map(|row| row.split(", "));
+    let mut names: Vec<_> = options.filter_map(|option| option.split('=').next()).collect();
+    names.sort_unstable();
+    for check in [Check::Simulator, Check::Tmpfs] {
+        let mut considered = check.considered();
+        considered.sort_unstable();
+        assert_eq!(considered, names, "{check:?}: see tests/common/mount/options.rs");
     }
 }

@@ -17,7 +17,7 @@ mod step;
 
 use znodefs_tests::local_disk::Accepted;
 use znodefs_tests::mount::options::Check;
-use znodefs_tests::{Feature, binary, number_in};
+use znodefs_tests::{Feature, number_in};
 
 use fleet::{Fleet, PLAIN};
 use generator::Generator;
@@ -113,20 +113,4 @@ fn calls_that_once_differed_have_the_results_of_tmpfs() {
     }
     eprint!("{}", Accepted::take_counts());
     assert_eq!(failed, 0, "sequences differ from tmpfs");
-}
-
-#[test]
-fn each_mount_option_is_drawn_or_excused() {
-    let help = std::process::Command::new(binary("znode-mount")).arg("--help").output().unwrap();
-    let help = String::from_utf8(help.stdout).unwrap();
-    let table = help.lines().skip_while(|line| !line.starts_with("  ro, rw"));
-    let rows = table.map_while(|line| Some(line.strip_prefix("  ")?.split_once("  ")?.0));
-    let options = rows.flat_map(|row| row.split(", "));
-    let mut names: Vec<_> = options.filter_map(|option| option.split('=').next()).collect();
-    names.sort_unstable();
-    for check in [Check::Simulator, Check::Tmpfs] {
-        let mut considered = check.considered();
-        considered.sort_unstable();
-        assert_eq!(considered, names, "{check:?}: see tests/common/mount/options.rs");
-    }
 }
