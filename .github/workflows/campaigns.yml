@@ -11,7 +11,7 @@ defaults:
     shell: bash
 jobs:
   list:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     outputs:
       names: ${{ steps.list.outputs.names }}
     steps:
@@ -33,7 +33,7 @@ jobs:
       fail-fast: false
       matrix:
         name: ${{ fromJSON(needs.list.outputs.names) }}
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     # The tests mount, and create network namespaces.
     container:
       image: rust:1.95-bookworm

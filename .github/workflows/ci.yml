@@ -18,7 +18,7 @@ jobs:
       fail-fast: false
       matrix:
         part: [short, rest, tools, api, upgrade]
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     # The tests mount, and create network namespaces.
     container:
       image: rust:1.95-bookworm
@@ -54,7 +54,7 @@ jobs:
             target/tools/sets/*.log
   # Not a part of .ci/run, which must work without access to GitHub.
   advisories:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     container: rust:1.95-bookworm
     timeout-minutes: 30
     steps:

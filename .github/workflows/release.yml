@@ -8,7 +8,7 @@ jobs:
   check:
     uses: ./.github/workflows/ci.yml # zizmor: ignore[self-repository] actionlint rejects the other form
   build:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     # The programs need the glibc of this image, or a newer one.
     container: rust:1.95-bookworm
     timeout-minutes: 120
@@ -26,7 +26,7 @@ jobs:
   # A job of its own, so that no build script runs with the right to write.
   publish:
     needs: [check, build]
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
