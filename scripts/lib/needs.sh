@@ -3,7 +3,7 @@
 
 # A filterset for the part of the profile `short` that needs FUSE.
 # shellcheck disable=SC2034 # scripts/test reads it
-short_tests_that_mount='binary(distribution) | binary(inotify) | binary(locks) | binary(system_calls)'
+short_tests_that_mount='binary(distribution) & test(/^(tour|demo)::/) | binary(inotify) | binary(locks) | binary(system_calls)'
 
 # Prints what `scripts/test --only` accepts.
 test_programs() {
@@ -45,7 +45,7 @@ install_needs() {
     need '^inotify::open_files::redirections::' busybox zsh ksh fish
     need '^locks::mkdir_race::' rust-coreutils
     need '^data_commands::completion::' zsh fish
-    need '^(crash::sync_before_(exit|reply)|host_faults::readiness|mirror::disks|mounting::(system_errors|take_over)|production::operators::messages)::' strace
+    need '^(crash::sync_before_(exit|reply)|host_faults::readiness|mirror::disks|mounting::(system_errors|take_over)|production::operators::messages|tools::no_exchange)::' strace
     need '^(coordination::lock|mounting::units)::' procps
     need '^mounting::(fstab|units)::' systemd
     need '^(chaos|ensemble::faults::(full_links|known_failures|reachability|steadiness)|mounting::embedded|production::(operators::warnings|setup))::' iproute2
