@@ -125,6 +125,7 @@ async fn on_old_servers_other_watches_take_nothing_from_a_stream() {
     let mut top = server.run(client.watch("/t")).await.unwrap();
     lines(&mut server, &mut top).await;
     server.run(client.get_children("/t", true)).await.unwrap();
+    server.settle().await;
     server.tree.put("/t/a");
     server.tree.put("/t/b");
     assert_eq!(lines(&mut server, &mut top).await, ["children /t", "children /t"]);
@@ -378,7 +379,7 @@ async fn a_comparison_is_pipelined_in_windows() {
     let mut changes = server.run(client.watch_subtree("/t")).await.unwrap();
     server.take_requests();
     assert_eq!(lines(&mut server, &mut changes).await.len(), subtree::WINDOW + 3);
-    assert_eq!(server.round_trips, 3);
+    assert_eq!((server.round_trips, server.tree.watches.len()), (3, 1));
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use super::lease::{Lease, Renewal};
 use super::*;
-use crate::wire::Request;
+use crate::wire::{EventType, Request};
 
 async fn holding() -> (Server, Client, LockGuard) {
     let (mut server, client) = Server::start();
@@ -58,6 +58,16 @@ async fn a_broken_lock_is_lost_without_a_further_reply() {
     server.settle().await;
     assert!(matches!(guard.next_renewal().await, Renewal::Ended(reason) if reason == deleted()));
     assert!(matches!(guard.next_renewal().await, Renewal::Ended(_)));
+}
+
+#[tokio::test]
+async fn a_renewal_finds_a_deletion_that_no_event_has_reported() {
+    let (mut server, _client, guard) = holding().await;
+    server.tree.watches.clear();
+    server.tree.delete(guard.contender());
+    server.tree.watches.insert((guard.contender().into(), tree::Watch::Data));
+    server.tree.notify(EventType::NodeDataChanged, guard.contender());
+    assert_eq!(server.run(guard.lost()).await, deleted());
 }
 
 #[tokio::test]

@@ -91,6 +91,7 @@ async fn a_free_lock_takes_four_round_trips_and_its_release_one() {
     assert_eq!(server.round_trips, 4, "{:?}", server.requests);
     server.run(guard.release()).await;
     assert_eq!(server.round_trips, 5, "{:?}", server.requests);
+    assert!(server.tree.watches.is_empty());
 }
 
 #[tokio::test]
@@ -169,6 +170,7 @@ async fn a_wait_with_a_limit_names_the_holder_and_leaves_the_queue() {
     server.tree.set(&holder, "");
     let result = server.run(client.lock("/l").with_max_wait(Duration::ZERO)).await;
     assert_eq!(result.err(), held("a__lock__0000000000"));
+    assert!(server.tree.watches.iter().all(|(path, _)| *path == waiter), "no herd effect");
 }
 
 #[tokio::test]

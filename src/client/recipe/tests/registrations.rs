@@ -268,6 +268,23 @@ async fn a_release_spares_a_successor_that_a_lagging_server_hides() {
 }
 
 #[tokio::test]
+async fn nothing_is_decided_without_the_leader() {
+    let (mut server, client, registration) = registered().await;
+    server.on(OpCode::Sync, Fault::Refuse(ErrorCode::NotReadOnly));
+    assert_eq!(code(server.run(registration.try_release()).await), Some(ErrorCode::NotReadOnly));
+    assert_eq!(server.count(OpCode::Delete), 0);
+
+    server.on(OpCode::Create2, Fault::LoseReply);
+    server.on(OpCode::Sync, Fault::Refuse(ErrorCode::NotReadOnly));
+    let result = server.run(client.register("/g/other", None)).await;
+    assert_eq!(recipe_code(result), Some(ErrorCode::NotReadOnly));
+    server.settle().await;
+    assert!(
+        !server.tree.has("/g/other") && server.tree.watches.iter().all(|(path, _)| path == "/g/m")
+    );
+}
+
+#[tokio::test]
 async fn a_release_fails_only_if_it_is_refused() {
     for (refusal, error) in
         [(ErrorCode::NoAuth, Some(ErrorCode::NoAuth)), (ErrorCode::NoNode, None)]

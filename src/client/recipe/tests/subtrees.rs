@@ -48,6 +48,7 @@ async fn a_walk_is_depth_first_and_takes_a_round_trip_for_each_level() {
 
     let top = server.run(TreeWalk::new(&client, "/t").next()).await.unwrap().unwrap();
     assert_eq!(top.stat, server.tree.at("/t").stat);
+    assert!(server.tree.watches.is_empty());
 }
 
 #[tokio::test]
@@ -114,6 +115,7 @@ async fn create_all_creates_only_what_is_missing() {
         );
     }
     assert_eq!(server.count(OpCode::Create2), 2);
+    assert!(server.tree.watches.is_empty());
     for path in ["/closed/open/a", "/closed/open/a/b"] {
         let znode = server.tree.at(path);
         assert_eq!(
