@@ -18,6 +18,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use super::*;
 use crate::{Acl, ClientOptions, ErrorCode, OpCode, Permissions};

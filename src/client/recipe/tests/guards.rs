@@ -173,7 +173,7 @@ async fn the_lease_is_renewed_every_sixth_of_the_timeout() {
     let (mut server, client) = Server::unconnected("", options);
     let _guard = server.run(client.lock("/l")).await.unwrap();
     server.on(OpCode::Sync, Fault::Refuse(ErrorCode::NoAuth));
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     server.take_requests();
     server.until(|server| server.count(OpCode::Sync) >= 4).await;
     assert!(began.elapsed() >= timeout / 3);

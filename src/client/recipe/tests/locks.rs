@@ -161,7 +161,7 @@ async fn a_wait_with_a_limit_names_the_holder_and_leaves_the_queue() {
     let holder = server.tree.put_ephemeral("/l/a__lock__", "ann");
     let waiter = server.tree.put_ephemeral("/l/b__lock__", "bob");
     for limit in [Duration::ZERO, Duration::from_millis(50)] {
-        let began = std::time::Instant::now();
+        let began = Instant::now();
         assert_eq!(server.run(client.lock("/l").with_max_wait(limit)).await.err(), held("ann"));
         assert!(began.elapsed() >= limit);
         assert_eq!(server.tree.children("/l"), [holder.as_str(), &waiter]);
@@ -177,7 +177,7 @@ async fn a_wait_with_a_limit_names_the_holder_and_leaves_the_queue() {
 async fn silent_servers_end_a_wait_with_a_limit_but_not_within_three_seconds() {
     let (mut server, client) = Server::start();
     server.on(OpCode::GetChildren2, Fault::Stall);
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     let result = server.run(client.lock("/l").with_max_wait(Duration::ZERO)).await;
     assert_eq!(result.err(), Some(RecipeError::NoAnswer { path: "/l".into() }));
     assert!(began.elapsed() >= Duration::from_secs(3));

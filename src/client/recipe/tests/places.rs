@@ -23,10 +23,28 @@ fn put_data(tree: &mut Tree, data: &'static str) {
     (znode.data, znode.stat.data_length) = (Some(data.into()), data.len() as i32);
 }
 
+/// What `/p` is, and the refusals of a lock at it and below it.
+type Case = (&'static str, fn(&mut Tree), [Option<&'static str>; 2]);
+
+async fn check(cases: impl IntoIterator<Item = Case>) {
+    for (what, prepare, refusals) in cases {
+        for (path, refusal) in [("/p", refusals[0]), ("/p/a/l", refusals[1])] {
+            let (mut server, client) = Server::start();
+            prepare(&mut server.tree);
+            let before = server.tree.zxid;
+            match (server.run(client.lock(path)).await, refusal) {
+                (Ok(_), None) => {}
+                (Err(RecipeError::Refused(reason)), Some(start)) if reason.starts_with(start) => {
+                    assert_eq!(server.tree.zxid, before);
+                }
+                (result, _) => panic!("{path}, where /p is {what}: {result:?}"),
+            }
+        }
+    }
+}
+
 #[tokio::test]
-async fn no_queue_is_created_in_a_file_or_in_the_lock_of_a_mount() {
-    // What `/p` is, and the refusals of a lock at it and below it.
-    type Case = (&'static str, fn(&mut Tree), [Option<&'static str>; 2]);
+async fn no_queue_is_created_in_the_lock_of_a_mount_or_in_place_of_data() {
     let cases: [Case; _] = [
         ("missing", |_| {}, [None, None]),
         ("a directory of a mount", |tree| tree.put("/p").acl = with_fields("uid=1"), [None, None]),
@@ -43,6 +61,13 @@ async fn no_queue_is_created_in_a_file_or_in_the_lock_of_a_mount() {
             },
             [LOCK, LOCK],
         ),
+    ];
+    check(cases).await;
+}
+
+#[tokio::test]
+async fn no_queue_is_created_in_an_empty_file() {
+    let cases: [Case; _] = [
         (
             "an emptied file",
             |tree| {
@@ -92,21 +117,7 @@ async fn no_queue_is_created_in_a_file_or_in_the_lock_of_a_mount() {
             [None, None],
         ),
     ];
-
-    for (what, prepare, refusals) in cases {
-        for (path, refusal) in [("/p", refusals[0]), ("/p/a/l", refusals[1])] {
-            let (mut server, client) = Server::start();
-            prepare(&mut server.tree);
-            let before = server.tree.zxid;
-            match (server.run(client.lock(path)).await, refusal) {
-                (Ok(_), None) => {}
-                (Err(RecipeError::Refused(reason)), Some(start)) if reason.starts_with(start) => {
-                    assert_eq!(server.tree.zxid, before);
-                }
-                (result, _) => panic!("{path}, where /p is {what}: {result:?}"),
-            }
-        }
-    }
+    check(cases).await;
 }
 
 #[tokio::test]

@@ -221,7 +221,7 @@ async fn after_its_limit_an_attempt_gets_a_second_and_three_round_trips_for_each
     let (mut server, client) = Server::start();
     let sleeps = Arc::default();
     let service = TimeLimited::new(Sleepless(client, Arc::clone(&sleeps)));
-    let (round_trip, began) = (Duration::from_secs(1), std::time::Instant::now());
+    let (round_trip, began) = (Duration::from_secs(1), Instant::now());
     server.before(OpCode::Sync, move |_| std::thread::sleep(round_trip));
     let attempt = async {
         service.due().await;

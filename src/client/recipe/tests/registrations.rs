@@ -117,7 +117,7 @@ async fn a_path_that_is_taken_is_waited_for_three_timeouts_by_default() {
         Server::unconnected("", ClientOptions::default().with_session_timeout(timeout));
     server.tree.put_ephemeral("/g/m", "other");
     let held = RecipeError::Held { path: "/g/m".into(), holder: format!("session {OTHER}") };
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     assert_eq!(server.run(client.register("/g/m", None)).await.err(), Some(held.clone()));
     assert!(began.elapsed() >= 3 * timeout);
 
