@@ -3,8 +3,10 @@
 //! time. The replies go into the usual caches, so a wrong guess only costs requests.
 //!
 //! The submodules decide, without I/O: [`walk`] recognizes walks and says how much to request,
-//! [`plan`] says what, and [`trails`] finds the attributes that expire together.
+//! [`plan`] says what, by name or in [`inode_order`], and [`trails`] finds the attributes that
+//! expire together.
 
+mod inode_order;
 mod plan;
 mod trails;
 mod walk;
@@ -18,11 +20,13 @@ use znodefs::client::Operations;
 use znodefs::path;
 
 use super::Inode;
+use super::listing::{EntryKind, Item};
 use super::reader::Reader;
 use crate::failure::Result;
 use crate::kernel::Waiting;
 use crate::kernel::mutex::Mutex;
 use crate::tree::{Shape, Znode};
+use inode_order::{InodeOrder, SORTED_BY_FTS};
 use plan::{Need, is_missing, is_worth_listing};
 use trails::Trails;
 use walk::Walks;
@@ -76,6 +80,19 @@ impl Prefetcher {
     /// Records that a program reads a directory.
     pub(crate) fn directory_read(&self, directory: &str) {
         self.walks.lock().list(directory);
+    }
+
+    /// Records the inode numbers that a program has got with a directory's entries.
+    pub(crate) fn directory_read_to_end(&self, directory: &Arc<str>, items: &[Item]) {
+        if !SORTED_BY_FTS.contains(&items.len()) {
+            return;
+        }
+        let entries = items.iter().filter_map(|item| match item.kind {
+            EntryKind::Known(_, number) => Some((number, item.znode_name.as_deref()?.into())),
+            EntryKind::Unknown | EntryKind::Gone => None,
+        });
+        let order = InodeOrder::new(directory.clone(), entries.collect());
+        self.walks.lock().keep_order(order);
     }
 
     /// Records that a thread needs the attributes of a znode. Returns a prefetch task to spawn.

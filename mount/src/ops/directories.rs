@@ -168,6 +168,10 @@ impl Listings {
                 return Ok(None);
             }
         }
+        // The last request of a listing returns no entry.
+        if offset >= listing.items.len() + 2 {
+            self.prefetcher.directory_read_to_end(&directory.path, &listing.items);
+        }
         Ok(listing
             .taken
             .filter(|taken| self.is_stale(*taken, &directory))

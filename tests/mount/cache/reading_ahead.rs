@@ -1,7 +1,11 @@
 //! Values are requested ahead for programs that read one file after another, and only for them.
 
 use std::fs;
+use std::os::unix::fs::DirEntryExt;
 
+use znodefs::wire::Request;
+use znodefs::wire::request::CreateRequest;
+use znodefs::{Acl, CreateMode};
 use znodefs_tests::server::four_letter_word_to;
 use znodefs_tests::{Mount, Server, WireClient, Znoded};
 
@@ -122,4 +126,31 @@ fn directories_are_followed_ahead_of_a_walk_only_and_not_far() {
     assert_eq!(followed_after("sync -d .; cd hosts; find 100"), 4);
     let followed = followed_after("find hosts -name 110 -quit");
     assert!((100..700).contains(&followed), "{followed}");
+}
+
+/// GNU's fts sorts more than 10,000 entries by inode number.
+#[test]
+fn values_are_requested_ahead_of_a_walk_by_inode_number() {
+    let server = Znoded::start();
+    let mut client = WireClient::connect(&server.address());
+    client.create("/d", None);
+    let paths: Vec<_> = (0..10_001).map(|number| format!("/d/{number}")).collect();
+    for paths in paths.chunks(2000) {
+        let requests = paths.iter().map(|path| {
+            let data = Some(vec![b'x'].into());
+            Request::Create(CreateRequest::new(path, data, Acl::open(), CreateMode::Persistent, 0))
+        });
+        client.call(&Request::Multi(requests.collect())).unwrap();
+    }
+    let mount = Mount::of(&server.address(), &[]);
+    let mut entries: Vec<_> = fs::read_dir(mount.join("d")).unwrap().flatten().collect();
+    entries.sort_by_key(DirEntryExt::ino);
+
+    let read = |entries: &[fs::DirEntry]| {
+        entries.iter().for_each(|entry| assert_eq!(fs::read(entry.path()).unwrap(), b"x"));
+        statistic(&mount, "values_requested_ahead")
+    };
+    let ahead = read(&entries[..600]);
+    // Requests by name would be for other files, and so 16 for each of these.
+    assert!((550..1800).contains(&ahead), "{ahead}");
 }

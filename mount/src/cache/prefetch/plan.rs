@@ -7,6 +7,7 @@ use std::time::Duration;
 use znodefs::path;
 use znodefs::subtree::ancestry;
 
+use super::inode_order::InodeOrder;
 use crate::cache::metadata_cache::MetadataCache;
 use crate::cache::replies::ReplyCache;
 use crate::cache::value_cache::AGE_MAX;
@@ -95,13 +96,14 @@ pub(super) fn missing<'a>(
     need: Need,
     scope: &'a Scope,
     last: &'a str,
+    order: Option<&'a InodeOrder>,
 ) -> impl Iterator<Item = String> {
     let mut room = match need {
         // Values must stay in the cache until they are read.
         Need::Value | Need::Target => ROUND_BYTES_MAX.min(replies.values.size_max() / 4),
         _ => ROUND_BYTES_MAX,
     };
-    let visited = visit(&replies.metadata, scope, last).take(VISITS_MAX.get());
+    let visited = visit(&replies.metadata, scope, last, order).take(VISITS_MAX.get());
     let missing = visited.filter_map(move |it| Some((missing_bytes(replies, need, &it)?, it)));
     missing.map_while(move |(bytes, znode)| {
         room = room.checked_sub(bytes)?;
@@ -112,12 +114,21 @@ pub(super) fn missing<'a>(
 type Paths<'a> = Box<dyn Iterator<Item = String> + 'a>;
 
 /// Returns the znodes of a scope depth first and by name, starting after `last` and wrapping
-/// around. So prefetching also helps a program that visits them in another order.
-fn visit<'a>(metadata: &'a MetadataCache, scope: &'a Scope, last: &'a str) -> Paths<'a> {
+/// around. So prefetching also helps a program that visits them in another order. The directory of
+/// `order` is visited in that order.
+fn visit<'a>(
+    metadata: &'a MetadataCache,
+    scope: &'a Scope,
+    last: &'a str,
+    order: Option<&'a InodeOrder>,
+) -> Paths<'a> {
     let entries = move |directory: &str, after: &'a str| -> Paths<'a> {
-        let names = metadata.around(directory, after);
-        let directory = directory.to_string();
-        Box::new(names.map(move |name| path::join(&directory, name)))
+        let parent = directory.to_string();
+        let join = move |name: &str| path::join(&parent, name);
+        match order.filter(|order| *order.directory == *directory) {
+            Some(order) => Box::new(order.around(after).map(join)),
+            None => Box::new(metadata.around(directory, after).map(join)),
+        }
     };
     let top = match scope {
         Scope::Tree(top) => &**top,

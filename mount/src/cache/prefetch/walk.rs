@@ -10,6 +10,7 @@ use lru::LruCache;
 use znodefs::path;
 use znodefs::subtree::ancestry;
 
+use super::inode_order::{InodeOrder, Progress};
 use super::plan::{Need, Scope, missing};
 use crate::cache::metadata_cache::Entry;
 use crate::cache::replies::ReplyCache;
@@ -27,6 +28,9 @@ const UNENTERED_MAX: Limit = Limit::new(1024, 1);
 /// The number of concurrent walks, and of opened directories to remember.
 const WALKS_MAX: Limit = Limit::new(16, 1);
 const OPENED_MAX: Limit = Limit::new(4096, 1);
+
+/// The number of large directories whose order is kept, at about 100 bytes for each entry.
+const ORDERS_MAX: usize = 4;
 
 /// The idle time after which a directory walk counts as finished.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -68,6 +72,8 @@ struct Walk {
     has_waited: bool,
     /// Whether a task calls [`Walks::next_round`].
     is_running: bool,
+    /// The progress through the last large directory.
+    progress: Option<Progress>,
 }
 
 impl Walk {
@@ -75,6 +81,14 @@ impl Walk {
         self.allowed = WINDOW.min(self.allowed + allowed);
         self.last = znode.into();
         self.time = now;
+    }
+
+    /// Records that the walk has reached the entry with this index in a large directory.
+    fn reach(&mut self, order: &Arc<InodeOrder>, index: usize) {
+        self.progress.take_if(|progress| progress.order.directory != order.directory);
+        let progress = self.progress.get_or_insert_with(|| Progress::new(order.clone()));
+        progress.order = order.clone();
+        progress.advance(index);
     }
 
     /// Records a cache miss. Returns the walk's ID if its prefetch task must be started.
@@ -87,6 +101,8 @@ impl Walk {
 pub(super) struct Walks {
     opened: LruCache<Arc<str>, Opened>,
     walks: Vec<Walk>,
+    /// The orders of large directories, newest first.
+    orders: Vec<Arc<InodeOrder>>,
     last_id: u64,
     unentered: HashSet<String>,
     /// When `unentered` is next cleared of the directories that are no longer followed.
@@ -99,6 +115,7 @@ impl Walks {
         Walks {
             opened,
             walks: Vec::new(),
+            orders: Vec::new(),
             last_id: 0,
             unentered: HashSet::new(),
             review_at: Duration::ZERO,
@@ -120,6 +137,7 @@ impl Walks {
             {
                 self.opened.put(directory, opened);
             }
+            self.orders.retain(|order| self.opened.contains(&order.directory));
         }
     }
 
@@ -153,6 +171,13 @@ impl Walks {
             opened.was_read = true;
             opened.is_listed = true;
         }
+    }
+
+    /// Keeps the order of a large directory that was read to its end.
+    pub(super) fn keep_order(&mut self, order: InodeOrder) {
+        self.orders.retain(|other| other.directory != order.directory);
+        self.orders.insert(0, Arc::new(order));
+        self.orders.truncate(ORDERS_MAX);
     }
 
     /// Records an access to a znode. Returns the ID of a walk whose prefetch task must be started.
@@ -219,7 +244,7 @@ impl Walks {
     /// Returns the walk through a scope, or a new one that begins at a znode.
     fn walk(&mut self, need: Need, scope: Scope, znode: &str, now: Duration) -> &mut Walk {
         let known = self.walks.iter().position(|walk| walk.need == need && walk.scope == scope);
-        let walk = known.map(|index| self.walks.remove(index)).unwrap_or_else(|| {
+        let mut walk = known.map(|index| self.walks.remove(index)).unwrap_or_else(|| {
             self.last_id += 1;
             Walk {
                 id: self.last_id,
@@ -231,8 +256,13 @@ impl Walks {
                 ahead: HashSet::new(),
                 has_waited: false,
                 is_running: false,
+                progress: None,
             }
         });
+        let places = self.orders.iter().filter_map(|order| Some((order, order.index_of(znode)?)));
+        if let Some((order, index)) = places.max_by_key(|(order, _)| order.directory.len()) {
+            walk.reach(order, index);
+        }
         self.walks.insert(0, walk);
         self.walks.truncate(WALKS_MAX.get());
         &mut self.walks[0]
@@ -257,9 +287,10 @@ impl Walks {
             unentered.extend(has_room.then(|| znode.clone()));
             has_room
         };
+        let order = walk.progress.as_ref().and_then(Progress::followed);
         // Stop at the limit of followed directories. Skipping ahead instead could scan the whole
         // directory in vain at each access.
-        let round: Vec<_> = missing(replies, walk.need, &walk.scope, &walk.last)
+        let round: Vec<_> = missing(replies, walk.need, &walk.scope, &walk.last, order)
             .filter(|znode| !walk.ahead.contains(znode))
             .take_while(|znode| may_follow(znode))
             .take(if is_due { walk.allowed } else { 0 })
