@@ -175,8 +175,8 @@ impl Served {
 
     /// Returns false if the session certainly owns neither ephemeral znodes of programs nor locks.
     pub(crate) async fn may_own_znodes(&self) -> bool {
-        // No helper means servers without persistent watches (before ZooKeeper 3.6). They close the
-        // connection on `getEphemerals`.
+        // No helper may mean servers without persistent watches (before ZooKeeper 3.6). They close
+        // the connection on `getEphemerals`.
         if self.helper.is_none() {
             return true;
         }

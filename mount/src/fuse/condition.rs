@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering;
 
 use super::{Served, problems};
+use crate::inotify::supervisor::WatchRefusal;
 
 pub(crate) struct Condition {
     pub is_early: bool,
@@ -53,6 +54,18 @@ impl Served {
     pub(crate) fn probe_helper(&self) {
         if let Some(helper) = self.helper.clone() {
             tokio::spawn(helper.probe());
+        }
+    }
+
+    /// Logs why the mount has no watch. Unless the servers are too old, that is also a problem.
+    pub(crate) fn report_watch_refusal(&self, refusal: WatchRefusal) {
+        if refusal == WatchRefusal::Unsupported {
+            tracing::warn!(
+                "{refusal} (ZooKeeper 3.6 and newer do): caching and inotify events for remote \
+                 changes are disabled"
+            );
+        } else if self.router.status.watch_refusal.set(refusal).is_ok() {
+            tracing::warn!("{}", super::problems::of_refusal(refusal));
         }
     }
 

@@ -10,6 +10,7 @@ use znodefs::client::{Client, SessionState};
 use znodefs::escape;
 use znodefs::tls::certificate;
 
+use crate::inotify::supervisor::WatchRefusal;
 use crate::ops::Filesystem;
 
 /// How long before its expiry a certificate is reported, as by replicas.
@@ -17,6 +18,10 @@ const NOTICE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Shorter outages, such as elections, are not logged.
 const OUTAGE_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) fn of_refusal(refusal: WatchRefusal) -> String {
+    format!("caching and inotify events for remote changes are disabled: {refusal}")
+}
 
 pub(super) fn of_watch(fs: &Filesystem) -> Option<String> {
     fs.tree.service().has_filter_overflowed().then(|| {

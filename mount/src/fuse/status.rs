@@ -1,7 +1,7 @@
 //! The read-only files in `@status` at the root, which describe the mount. Nothing is cached.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use crate::cache::listing::DirectoryEntry;
 use crate::failure::{Result, require};
 use crate::files::handles::Handles;
 use crate::files::open_file::{OpenMode, slice};
-use crate::inotify::supervisor::{EventsDefect, ReplayHelper};
+use crate::inotify::supervisor::{EventsDefect, ReplayHelper, WatchRefusal};
 use crate::kernel::mutex::Mutex;
 use crate::naming;
 use crate::ops::Filesystem;
@@ -65,6 +65,8 @@ pub(super) fn concerns(inode: u64, call: &Call) -> bool {
 #[derive(Default)]
 pub(super) struct Status {
     helper: Option<Arc<ReplayHelper>>,
+    /// Why the mount has no watch, if the servers support persistent watches.
+    pub watch_refusal: OnceLock<WatchRefusal>,
     /// The number of the kernel's requests about the tree.
     requests: AtomicU64,
     /// The number of FUSE requests that have failed with ETIMEDOUT.
@@ -93,6 +95,7 @@ impl Status {
         let defect = self.helper.as_ref().and_then(|helper| helper.defect());
         let mut problems = fs.tree.service().problems();
         problems.extend(defect.map(|it| format!("inotify events for remote changes: {it}")));
+        problems.extend(self.watch_refusal.get().copied().map(super::problems::of_refusal));
         problems.extend(super::problems::of_watch(fs));
         problems.extend(self.of_process.lock().clone());
         problems
@@ -216,8 +219,9 @@ impl Status {
                 _ => "none\n",
             }),
             Some(File::Events) => {
-                let helper = self.helper.as_ref();
-                let defect = helper.map_or(Some(EventsDefect::NoWatches), |helper| helper.defect());
+                let refusal = *self.watch_refusal.get().unwrap_or(&WatchRefusal::Unsupported);
+                let no_watch = Some(EventsDefect::NoWatch(refusal));
+                let defect = self.helper.as_ref().map_or(no_watch, |helper| helper.defect());
                 defect.map_or_else(|| "all\n".into(), |defect| format!("{defect}\n"))
             }
             Some(File::Stats) | None => {

@@ -34,11 +34,29 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_REPORTED: u32 = 4;
 const SILENCE_MAX: u32 = 10;
 
+/// Why the mount has no watch, and so neither a cache nor events for remote changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum WatchRefusal {
+    #[error("the servers do not support persistent watches")]
+    Unsupported,
+    #[error(
+        "the server refused the mount's watch: this address has reached maxWatchesPerAddress \
+         (stop the client that uses up the watches or raise the limit, then mount again)"
+    )]
+    Limit,
+    /// A take-over does not pass the reason on, and the servers no longer show it.
+    #[error(
+        "the mount started without its watch, because of maxWatchesPerAddress or older servers \
+         (unmount it and mount again)"
+    )]
+    Past,
+}
+
 /// Why programs miss events for remote changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum EventsDefect {
-    #[error("none: the servers do not support persistent watches")]
-    NoWatches,
+    #[error("none: {0}")]
+    NoWatch(WatchRefusal),
     #[error(
         "none: the replay helper failed ({0}); it needs the system calls openat2 (Linux 5.6) and \
          fallocate, which RestrictSUIDSGID= or a container's seccomp profile may block"

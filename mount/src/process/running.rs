@@ -115,9 +115,8 @@ impl<'a> RunningMount<'a> {
             let service = Arc::new(session::open(servers, plan, events.clone()).await?);
             let mut reporter = Reporter::new(plan, service.client());
             let report = OptionFuture::from(reporter.as_mut().map(|it| it.update(Vec::new())));
-            let (has_watches, _) =
-                tokio::join!(session::watch_everything(service.client()), report);
-            anyhow::Ok((service, has_watches.then_some(events), reporter))
+            let (watched, _) = tokio::join!(session::watch_everything(service.client()), report);
+            anyhow::Ok((service, watched.map(|()| events), reporter))
         };
         let (service, events, reporter) = tokio::select! {
             opened = opening => opened?,
@@ -128,12 +127,16 @@ impl<'a> RunningMount<'a> {
             }
         };
         let client = service.client().clone();
-        let mounted = match events {
-            None if plan.invocation.options.mount.stale.is_some() => Err(anyhow::anyhow!(
-                "mount option stale requires servers with persistent watches (ZooKeeper 3.6 or newer)"
-            )),
-            events => KernelSide::mount(plan, guard, (service, events), servers, false),
+        let refusal = events.as_ref().err().copied();
+        let mounted = match refusal {
+            Some(refusal) if plan.invocation.options.mount.stale.is_some() => {
+                Err(session::requires_watch("stale", refusal))
+            }
+            _ => KernelSide::mount(plan, guard, (service, events.ok()), servers, false),
         };
+        if let (Ok(kernel), Some(refusal)) = (&mounted, refusal) {
+            kernel.mount.served.report_watch_refusal(refusal);
+        }
         if mounted.is_err() {
             within_limit("closing the session", client.close()).await;
         }

@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use znodefs::Credential;
 use znodefs::client::{
     Client, ClientOptions, ConnectString, Delivery, Error, FilterNews, Operations, SessionState,
     SessionTicket, Sink,
 };
 use znodefs::wire::AddWatchMode;
+use znodefs::{Credential, ErrorCode};
 
 use crate::fuse::session::{ClientService, EventStream, RootEvents};
+use crate::inotify::supervisor::WatchRefusal;
 use crate::process::plan::MountPlan;
 
 /// The time between attempts when no server answers.
@@ -116,11 +117,25 @@ pub(super) async fn first_connection(client: &Client, servers: &ConnectString) -
             checked => break checked?,
         }
     }
-    anyhow::ensure!(
-        watch_everything(client).await,
-        "mount option early requires servers with persistent watches (ZooKeeper 3.6 or newer)"
-    );
-    Ok(())
+    watch_everything(client).await.map_err(|refusal| requires_watch("early", refusal))
+}
+
+/// Returns the error for a mount option that does not work without the watch.
+pub(super) fn requires_watch(option: &str, refusal: WatchRefusal) -> anyhow::Error {
+    match refusal {
+        WatchRefusal::Unsupported => anyhow::anyhow!(
+            "mount option {option} requires servers with persistent watches (ZooKeeper 3.6 or newer)"
+        ),
+        _ => anyhow::anyhow!("mount option {option} requires a watch, but {refusal}"),
+    }
+}
+
+/// Returns what the error of a request for a persistent watch means.
+pub(super) fn refusal_of(error: &Error) -> WatchRefusal {
+    match error.code() {
+        Some(ErrorCode::QuotaExceeded) => WatchRefusal::Limit,
+        _ => WatchRefusal::Unsupported,
+    }
 }
 
 /// Fails if the root of the mount is missing, or closed to the client.
@@ -129,14 +144,14 @@ pub(super) async fn check_root(client: &Client, servers: &ConnectString) -> Resu
     Ok(client.check_chroot(servers).await?)
 }
 
-/// Watches the whole tree, with a filter if the server has one, and returns whether the servers
-/// support such watches. The client renews both after every reconnection and in every new session.
-pub(crate) async fn watch_everything(client: &Client) -> bool {
+/// Watches the whole tree, with a filter if the server has one. The client renews both after every
+/// reconnection and in every new session.
+pub(crate) async fn watch_everything(client: &Client) -> Result<(), WatchRefusal> {
     loop {
         let error = match client.add_watch("/", AddWatchMode::PersistentRecursive).await {
             Ok(()) => match client.filter_watch().await {
                 Err(error) if error.is_outage() => error,
-                _ => return true,
+                _ => return Ok(()),
             },
             Err(error) => error,
         };
@@ -146,11 +161,7 @@ pub(crate) async fn watch_everything(client: &Client) -> bool {
             tokio::time::sleep(PAUSE).await;
             continue;
         }
-        tracing::warn!(
-            %error,
-            "the servers do not support persistent watches (ZooKeeper 3.6 and newer do): caching \
-             and inotify events for remote changes are disabled"
-        );
-        return false;
+        tracing::info!(%error, "cannot watch the tree");
+        return Err(refusal_of(&error));
     }
 }

@@ -15,6 +15,7 @@ mod stale;
 mod unchanged;
 mod unreadable;
 mod warm;
+mod watch_limit;
 
 use std::path::Path;
 use std::time::Duration;

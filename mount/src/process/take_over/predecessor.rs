@@ -52,7 +52,7 @@ pub(in crate::process) struct TakeOverListener {
 pub(in crate::process) struct ServingMount {
     pub served: Served,
     pub client: Client,
-    /// `None` if the servers do not support persistent watches.
+    /// `None` if the servers have refused the watch.
     pub events: Option<Arc<EventStream>>,
 }
 

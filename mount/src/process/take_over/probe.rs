@@ -12,6 +12,7 @@ use znodefs::wire::{AddWatchMode, Request, WatchedEvent};
 
 use super::Offer;
 use super::gap::Recording;
+use crate::inotify::supervisor::WatchRefusal;
 use crate::kernel::mutex::{Mutex, order};
 use crate::ops::Filesystem;
 use crate::process::plan::MountPlan;
@@ -69,6 +70,15 @@ impl ProbeSession {
             self.recording.lock().since.iter_mut().for_each(|known| *known = since);
         }
         Ok(())
+    }
+
+    /// Finds out why the predecessor has no watch. Servers without persistent watches close the
+    /// connection, so this must be the last request of the session.
+    pub(super) async fn watch_refusal(&self) -> WatchRefusal {
+        match self.client.add_watch("/", AddWatchMode::PersistentRecursive).await {
+            Ok(()) => WatchRefusal::Past,
+            Err(error) => session::refusal_of(&error),
+        }
     }
 
     pub(super) async fn close(self) {

@@ -18,7 +18,7 @@ use crate::caller::mounts::MountEntry;
 use crate::formats::{Convert, Decoder, Extensions};
 use crate::fuse::session::{ClientService, EventStream, RootEvents, follow_again};
 use crate::fuse::take_over::Successor;
-use crate::inotify::supervisor::ReplayHelper;
+use crate::inotify::supervisor::{ReplayHelper, WatchRefusal};
 use crate::ops::Filesystem;
 use crate::process::channel::{Channel, is_closed, is_late};
 use crate::process::cli::Invocation;
@@ -77,10 +77,14 @@ pub(in crate::process) async fn take_over(
             mount.source_name
         );
     }
-    ensure!(
-        offer.has_watches || options.mount.stale.is_none(),
-        "mount option stale requires servers with persistent watches (ZooKeeper 3.6 or newer)"
-    );
+    if !offer.has_watches && options.mount.stale.is_some() {
+        let mut refusal = WatchRefusal::Unsupported;
+        if let Some(probe) = ProbeSession::send(plan, servers, &offer).await? {
+            refusal = probe.watch_refusal().await;
+            probe.close().await;
+        }
+        return Err(session::requires_watch("stale", refusal));
+    }
     let identity = MountIdentity::at(&mount.mountpoint)?;
     guard.arm(identity)?;
     let probe = ProbeSession::send(plan, servers, &offer).await?;
@@ -89,7 +93,14 @@ pub(in crate::process) async fn take_over(
         Attempt { plan, servers, offer, identity, may_lose_rights, probe: probe.as_ref() };
     let taken = attempt.run(channel).await;
     if let Some(probe) = probe {
-        let closing = tokio::spawn(probe.close());
+        let unwatched = taken.as_ref().ok().filter(|taken| taken.mount.events.is_none());
+        let unwatched = unwatched.map(|taken| taken.mount.served.clone());
+        let closing = tokio::spawn(async move {
+            if let Some(served) = unwatched {
+                served.report_watch_refusal(probe.watch_refusal().await);
+            }
+            probe.close().await;
+        });
         if taken.is_err() {
             let _ = closing.await;
         }
