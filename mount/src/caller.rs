@@ -43,6 +43,7 @@
 //! | groups, capabilities, namespaces | permissions, and the process of `@pid=` | `ops/access.rs`, `caller/process.rs` |
 //! | the mount's own helper | that a call only replays an event | `fuse/replay.rs` |
 
+pub(crate) mod descriptors;
 pub(crate) mod locks;
 pub(crate) mod mounts;
 pub(crate) mod namespaces;
@@ -64,6 +65,7 @@ use procfs_core::process::{Stat, Status};
 use procfs_core::{FromBufRead, FromRead};
 
 use crate::formats::{convert, v1};
+use crate::kernel::system::share_descriptors;
 
 /// The user, group and thread behind a request of the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -160,33 +162,29 @@ impl Caller {
 
     /// Like [`Caller::has_open`]; `None` if it is unknown.
     pub(crate) fn find_open(&self, inode: u64) -> Option<bool> {
-        let list = || std::fs::read_dir(format!("/proc/{}/fdinfo", self.thread)).ok();
-        for descriptor in (self.thread != 0).then(list)??.flatten() {
-            // Another thread may close the descriptor meanwhile.
-            let text = std::fs::read_to_string(descriptor.path()).unwrap_or_default();
-            // Linux before 5.14 does not show the inode in fdinfo.
-            if !text.is_empty() && inode_of(&text)? == inode {
-                return Some(true);
-            }
+        match descriptors::find(self.thread, inode, |_| true).ok()? {
+            // Linux before 5.14 does not show the inode.
+            Some(open) => open.inode.map(|_| true),
+            None => Some(false),
         }
-        Some(false)
     }
 
     /// Returns whether the calling process has a descriptor of this inode at this offset.
     pub(crate) fn is_at(&self, inode: u64, offset: u64) -> bool {
-        let descriptors = std::fs::read_dir(format!("/proc/{}/fdinfo", self.thread));
-        descriptors.into_iter().flatten().flatten().any(|descriptor| {
-            let text = std::fs::read_to_string(descriptor.path()).unwrap_or_default();
-            let position = text.lines().find_map(|line| line.strip_prefix("pos:"));
-            // Linux before 5.14 does not show the inode in fdinfo.
-            position.and_then(|it| it.trim().parse().ok()) == Some(offset)
-                && inode_of(&text).is_none_or(|found| found == inode)
-        })
+        let found = descriptors::find(self.thread, inode, |open| open.position == Some(offset));
+        matches!(found, Ok(Some(_)))
     }
 
     /// Returns whether no thread of this process has the inode open any more.
     pub(crate) fn has_closed(&self, inode: u64) -> bool {
-        let has_closed = |thread| Caller::of_thread(thread).find_open(inode) == Some(false);
+        // Threads usually share their descriptors, and one scan then covers them all.
+        let mut scanned = None;
+        let has_closed = |thread| {
+            scanned.is_some_and(|other| share_descriptors(other, thread)) || {
+                scanned = Some(thread);
+                Caller::of_thread(thread).find_open(inode) == Some(false)
+            }
+        };
         let threads = threads_of(self.thread);
         !exists(self.thread) || !threads.is_empty() && threads.into_iter().all(has_closed)
     }
@@ -194,22 +192,27 @@ impl Caller {
     /// Returns whether a shell may have redirected output of the caller to this inode: one of the
     /// descriptors 0 to 9 has it open only for writing.
     pub fn is_redirected_to(&self, inode: u64) -> bool {
-        (0..10).filter_map(|number| read_fdinfo(self.thread, number)).any(|text| {
-            let access = number_of(&text, "flags:", 8).map(|flags| flags as i32 & libc::O_ACCMODE);
-            inode_of(&text) == Some(inode) && access == Some(libc::O_WRONLY)
-        })
+        let mut low = (0..10).filter_map(|number| descriptors::read(self.thread, number));
+        is_in_proc(self.thread)
+            && low
+                .any(|open| open.inode == Some(inode) && open.access_mode() == Some(libc::O_WRONLY))
     }
 }
 
-/// Opens a file in `/proc/TID`.
-fn open_proc(thread: u32, name: &str) -> Option<File> {
+/// Returns whether `/proc/TID` can describe a thread.
+fn is_in_proc(thread: u32) -> bool {
     /// Whether `/proc` belongs to our PID namespace. After `unshare --pid`, the PIDs in `/proc` are
     /// still those of the outer namespace.
     static IS_OURS: LazyLock<bool> = LazyLock::new(|| {
         let own = std::fs::read_link("/proc/self").unwrap_or_default();
         own.as_os_str() == &*std::process::id().to_string()
     });
-    (thread != 0 && *IS_OURS).then(|| File::open(format!("/proc/{thread}/{name}")))?.ok()
+    thread != 0 && *IS_OURS
+}
+
+/// Opens a file in `/proc/TID`.
+fn open_proc(thread: u32, name: &str) -> Option<File> {
+    is_in_proc(thread).then(|| File::open(format!("/proc/{thread}/{name}")))?.ok()
 }
 
 /// Reads a file in `/proc/TID`. The name of the thread in it may be invalid UTF-8, since the kernel
@@ -220,14 +223,6 @@ fn read_proc(thread: u32, name: &str) -> Option<String> {
     // Without `take`, `read_to_end` would make system calls for the size and the position first.
     open_proc(thread, name)?.take(u64::MAX).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
-}
-
-/// Reads the start of a descriptor's proc_pid_fdinfo(5) with one read(2). It has the four fields of
-/// all file types: `pos`, `flags`, `mnt_id` and `ino`.
-fn read_fdinfo(thread: u32, descriptor: u32) -> Option<String> {
-    let mut bytes = [0; 128];
-    let length = open_proc(thread, &format!("fdinfo/{descriptor}"))?.read(&mut bytes).ok()?;
-    Some(String::from_utf8_lossy(&bytes[..length]).into_owned())
 }
 
 fn stat_of(thread: u32) -> Option<Stat> {
@@ -278,18 +273,9 @@ pub(crate) fn is_thread_of(process: u32, thread: u32) -> bool {
     result == 0 || Errno::last() == Errno::EPERM
 }
 
-fn inode_of(descriptor: &str) -> Option<u64> {
-    number_of(descriptor, "ino:", 10)
-}
-
 /// Returns whether a thread exists, even if `/proc` hides it (hidepid).
 pub(crate) fn exists(thread: u32) -> bool {
     thread != 0 && nix::sys::signal::kill(Pid::from_raw(thread as i32), None) != Err(Errno::ESRCH)
-}
-
-/// Returns one field of a file like proc_pid_fdinfo(5), which `procfs_core` does not parse.
-fn number_of(text: &str, name: &str, radix: u32) -> Option<u64> {
-    u64::from_str_radix(text.lines().find_map(|line| line.strip_prefix(name))?.trim(), radix).ok()
 }
 
 convert!(struct Caller = v1::Caller { uid, gid, thread });

@@ -12,6 +12,7 @@ use fuser::{Errno, FileAttr, FileType};
 pub use crate::cache::inode_table::ROOT;
 pub use crate::cache::listing::DirectoryEntry;
 pub use crate::caller::Caller;
+pub use crate::caller::descriptors::Scans;
 pub use crate::caller::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
 pub use crate::fuse::interruption::Signals;
 use crate::fuse::replay;

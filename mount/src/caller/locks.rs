@@ -1,9 +1,11 @@
 //! Describes the process that takes a lock, for holder names and warnings. No locking decision
 //! depends on it.
 
+use std::collections::HashSet;
+
 use procfs_core::process::{Stat, StatFlags};
 
-use super::{Caller, inode_of, numbers_in, read_proc, stat_of};
+use super::{Caller, descriptors, is_in_proc, numbers_in, stat_of};
 
 /// Commands that create a lock for the script that runs them, and exit.
 const TOOLS: [&str; 6] = ["mkdir", "ln", "mktemp", "dd", "sudo", "timeout"];
@@ -25,12 +27,12 @@ impl Caller {
         Some(format!("{}:{}", script.pid, script.comm))
     }
 
-    /// Returns whether the kernel itself keeps a lock for one of the caller's descriptors of an inode.
+    /// Returns the inodes of the caller's descriptors for which the kernel itself keeps a lock.
     /// `/proc/locks` omits a lock in a container once the `flock` that has taken it has exited.
-    pub(crate) fn has_local_lock(&self, inode: u64) -> bool {
-        numbers_in(&format!("/proc/{}/fdinfo", self.thread))
-            .filter_map(|number| read_proc(self.thread, &format!("fdinfo/{number}")))
-            .any(|text| inode_of(&text) == Some(inode) && text.contains("\nlock:"))
+    pub(crate) fn local_locks(self) -> HashSet<u64> {
+        let scan = is_in_proc(self.thread).then(|| descriptors::scan(self.thread).ok()).flatten();
+        let all = scan.into_iter().flatten().flatten();
+        all.filter(|open| open.has_lock).filter_map(|open| open.inode).collect()
     }
 }
 

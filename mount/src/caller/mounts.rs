@@ -131,12 +131,27 @@ pub(crate) fn has_bind_mount(thread: u32, device: u64, name: &str) -> bool {
     })
 }
 
-/// Returns the device of a mount in the namespace of a process.
-pub(super) fn device_of(pid: u32, mount: u64) -> Option<u64> {
-    let table = super::read_proc(pid, "mountinfo")?;
-    let start = format!("{mount} ");
-    let (major, minor) = parse(table.lines().find(|line| line.starts_with(&start))?).pop()?.device;
-    Some(libc::makedev(major, minor))
+/// The devices of the mounts in the namespace of a process.
+pub(super) struct Devices {
+    table: String,
+    /// The mounts that were looked up, by ID.
+    found: HashMap<u64, Option<u64>>,
+}
+
+impl Devices {
+    pub(super) fn of(pid: u32) -> Devices {
+        let table = super::read_proc(pid, "mountinfo").unwrap_or_default();
+        Devices { table, found: HashMap::new() }
+    }
+
+    pub(super) fn get(&mut self, mount: u64) -> Option<u64> {
+        *self.found.entry(mount).or_insert_with(|| {
+            let start = format!("{mount} ");
+            let line = self.table.lines().find(|line| line.starts_with(&start))?;
+            let (major, minor) = parse(line).pop()?.device;
+            Some(libc::makedev(major, minor))
+        })
+    }
 }
 
 /// Parses only the lines that contain a text. A machine can have thousands of mounts, and each start

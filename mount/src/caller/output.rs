@@ -3,8 +3,9 @@
 
 use procfs_core::process::StatFlags;
 
+use super::descriptors::{self, Open};
 use super::processes::{Opening, TICK};
-use super::{Caller, inode_of, number_of, numbers_in, read_fdinfo, read_proc, stat_of, threads_of};
+use super::{Caller, is_in_proc, read_proc, stat_of, threads_of};
 
 /// Standard output and standard error.
 const OUTPUTS: [u32; 2] = [1, 2];
@@ -24,36 +25,38 @@ pub(crate) struct WrittenFile {
 }
 
 impl WrittenFile {
-    /// Returns the flags of a thread's descriptor if it may be this file.
-    fn flags_of(self, thread: u32, descriptor: u32) -> Option<i32> {
-        let text = read_fdinfo(thread, descriptor)?;
-        let flags = number_of(&text, "flags:", 8)? as i32;
-        let matches = inode_of(&text)? == self.opening.inode
+    /// Returns whether a descriptor may be this file.
+    fn may_be(self, open: &Open) -> bool {
+        let Some(flags) = open.flags else { return false };
+        open.inode == Some(self.opening.inode)
             && flags & libc::O_ACCMODE != libc::O_RDONLY
-            && !(self.has_advanced && number_of(&text, "pos:", 10)? == 0)
-            && self.appends.is_none_or(|appends| appends == (flags & libc::O_APPEND != 0));
-        matches.then_some(flags)
+            && !(self.has_advanced && open.position.is_none_or(|position| position == 0))
+            && self.appends.is_none_or(|appends| appends == (flags & libc::O_APPEND != 0))
     }
 
     fn is_output_of(self, thread: u32) -> bool {
-        OUTPUTS.into_iter().any(|descriptor| self.flags_of(thread, descriptor).is_some())
+        let mut outputs =
+            OUTPUTS.into_iter().filter_map(|number| descriptors::read(thread, number));
+        is_in_proc(thread) && outputs.any(|open| self.may_be(&open))
     }
 
-    /// Returns a thread's descriptors of this file with their flags, apart from the [`OUTPUTS`].
-    fn other_descriptors(self, thread: u32) -> impl Iterator<Item = (u32, i32)> {
-        numbers_in(&format!("/proc/{thread}/fdinfo"))
-            .filter(|descriptor| !OUTPUTS.contains(descriptor))
-            .filter_map(move |descriptor| Some((descriptor, self.flags_of(thread, descriptor)?)))
+    /// Returns whether a thread has a wanted descriptor of this file, apart from the [`OUTPUTS`].
+    fn has_other(self, thread: u32, is_wanted: impl Fn(&Open) -> bool) -> bool {
+        let is_it = |open: &Open| {
+            !OUTPUTS.contains(&open.descriptor.number) && self.may_be(open) && is_wanted(open)
+        };
+        is_in_proc(thread)
+            && matches!(descriptors::find(thread, self.opening.inode, is_it), Ok(Some(_)))
     }
 
     pub(crate) fn is_open_in(self, Caller { thread, .. }: Caller) -> bool {
-        self.is_output_of(thread) || self.other_descriptors(thread).next().is_some()
+        self.is_output_of(thread) || self.has_other(thread, |_| true)
     }
 
     /// Returns whether the caller has the file as standard output or error, and as no other
     /// descriptor.
     pub(crate) fn is_only_output_of(self, Caller { thread, .. }: Caller) -> bool {
-        self.is_output_of(thread) && self.other_descriptors(thread).next().is_none()
+        self.is_output_of(thread) && !self.has_other(thread, |_| true)
     }
 
     /// Returns a new child of the opener that has the file as its output, or has yet to call exec.
@@ -76,9 +79,10 @@ impl WrittenFile {
             stat_of(child).is_some_and(|it| it.flags & StatFlags::PF_FORKNOEXEC.bits() == 0)
                 && Caller::of_thread(child).is_shell()
         };
-        let is_moved = |(descriptor, flags): (u32, i32)| {
-            flags & libc::O_CLOEXEC != 0 || descriptor >= SAVED_MIN && is_script()
+        let is_moved = |open: &Open| {
+            open.flags.is_some_and(|flags| flags & libc::O_CLOEXEC != 0)
+                || open.descriptor.number >= SAVED_MIN && is_script()
         };
-        self.other_descriptors(child).any(is_moved) || self.is_output_of(child)
+        self.has_other(child, is_moved) || self.is_output_of(child)
     }
 }

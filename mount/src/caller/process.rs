@@ -1,7 +1,7 @@
 //! The [`Processes`] of this machine, from `/proc`. PIDs are those of the mount's PID namespace.
 
-use std::collections::HashSet;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::Errno;
@@ -13,16 +13,16 @@ use procfs_core::process::Stat;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+use super::descriptors::Scans;
 use super::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
 use super::system_call::{
     has_path_argument, is_removing, only_creates, only_reads, removal_call, wants_process_lock,
     writes_at_path,
 };
-use super::{Caller, exists, inode_of, is_thread_of, number_of, numbers_in};
-use super::{mounts, stat_of, status_of, warn_invisible};
+use super::{Caller, exists, is_thread_of, numbers_in, stat_of, status_of, warn_invisible};
 use crate::kernel::Waiting;
 use crate::kernel::mutex::Mutex;
-use crate::kernel::system::{Descriptor, pidfd_open};
+use crate::kernel::system::pidfd_open;
 
 /// The maximum number of ancestors. PIDs that are reused during the search could form a cycle.
 const DEPTH_MAX: usize = 256;
@@ -30,9 +30,9 @@ const DEPTH_MAX: usize = 256;
 const SEARCHED_MAX: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
 
 pub(crate) struct Proc {
-    /// The inodes that processes had open when their descriptors were last read. They have inherited
-    /// no others.
-    searched: Mutex<LruCache<ProcessId, HashSet<u64>>>,
+    /// The sorted inodes that processes had open when they were last scanned. They have inherited no
+    /// others.
+    searched: Mutex<LruCache<ProcessId, Arc<[u64]>>>,
 }
 
 impl Default for Proc {
@@ -99,26 +99,47 @@ impl Processes for Proc {
     }
 
     fn count_open(&self, process: ProcessId, device: Option<u64>, file: Opening) -> Option<usize> {
-        // Trust the cached scan only if the process started after the open. The opener itself may
-        // have been scanned before it had its descriptor.
-        let is_older = process.started > file.time;
-        if is_older
-            && self.searched.lock().get(&process).is_some_and(|it| !it.contains(&file.inode))
-        {
-            return Some(0);
-        }
-        let all = descriptors(process.pid)?;
-        self.searched.lock().put(process, all.iter().map(|open| open.inode).collect());
-        Some(open_files(&all, device, file.inode).len())
+        self.count_open_with(&mut Scans::default(), process, device, file, usize::MAX)
     }
 
     fn is_apart(&self, process: ProcessId, device: Option<u64>, file: Opening) -> bool {
-        let of = |thread| open_files(&descriptors(thread).unwrap_or_default(), device, file.inode);
-        let own = of(process.pid);
-        let openers = of(file.thread);
-        let is_other =
-            |one: &Descriptor| own.iter().all(|own| own.is_same_file(*one) == Some(false));
-        !openers.is_empty() && openers.iter().all(is_other)
+        self.is_apart_with(&mut Scans::default(), process, device, file)
+    }
+
+    fn count_open_with(
+        &self,
+        scans: &mut Scans,
+        process: ProcessId,
+        device: Option<u64>,
+        file: Opening,
+        enough: usize,
+    ) -> Option<usize> {
+        // Trust the cached scan only if the process started after the open. The opener itself may
+        // have been scanned before it had its descriptor.
+        let is_older = process.started > file.time;
+        let lacks_it = |inodes: &Arc<[u64]>| inodes.binary_search(&file.inode).is_err();
+        if is_older && self.searched.lock().get(&process).is_some_and(lacks_it) {
+            return Some(0);
+        }
+
+        let count = scans.count(process.pid, device, file.inode, enough)?;
+        match scans.inodes(process.pid) {
+            Some(inodes) => self.searched.lock().put(process, inodes),
+            // A hint has saved the scan that would show a lock received over a Unix socket. Leave
+            // that scan to the next question about a file that the process has lacked so far.
+            None => self.searched.lock().pop(&process),
+        };
+        Some(count)
+    }
+
+    fn is_apart_with(
+        &self,
+        scans: &mut Scans,
+        process: ProcessId,
+        device: Option<u64>,
+        file: Opening,
+    ) -> bool {
+        scans.is_apart(process.pid, file.thread, device, file.inode)
     }
 
     fn wants_process_lock(&self, thread: u32) -> bool {
@@ -202,47 +223,6 @@ impl Proc {
     }
 }
 
-/// The part of proc_pid_fdinfo(5) that identifies a file.
-struct Open {
-    descriptor: Descriptor,
-    inode: u64,
-    mount: Option<u64>,
-}
-
-/// Returns the descriptors of a process, if they are known.
-fn descriptors(pid: u32) -> Option<Vec<Open>> {
-    let mut found = Vec::new();
-    let descriptors = std::fs::read_dir(format!("/proc/{pid}/fdinfo")).ok()?;
-    for descriptor in descriptors.flatten().filter_map(|it| it.file_name().to_str()?.parse().ok()) {
-        let text = match std::fs::read_to_string(format!("/proc/{pid}/fdinfo/{descriptor}")) {
-            // Another thread has closed the descriptor meanwhile.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
-            text => text.ok()?,
-        };
-        // Linux before 5.14 does not show the inode in fdinfo.
-        let inode = inode_of(&text)?;
-        let descriptor = Descriptor { thread: pid, number: descriptor };
-        found.push(Open { descriptor, inode, mount: number_of(&text, "mnt_id:", 10) });
-    }
-    Some(found)
-}
-
-/// Returns one descriptor for each open file of an inode.
-fn open_files(all: &[Open], device: Option<u64>, inode: u64) -> Vec<Descriptor> {
-    let mut found: Vec<Descriptor> = Vec::new();
-    for &Open { descriptor, mount, .. } in all.iter().filter(|open| open.inode == inode) {
-        // All mounts of a tree have the same inode numbers, so compare the device too. A detached
-        // mount is missing from mountinfo, and counts as a match.
-        let actual = mount.and_then(|id| mounts::device_of(descriptor.thread, id));
-        let is_elsewhere = device.zip(actual).is_some_and(|(wanted, actual)| wanted != actual);
-        if !is_elsewhere && !found.iter().any(|other| other.is_same_file(descriptor) == Some(true))
-        {
-            found.push(descriptor);
-        }
-    }
-    found
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::MetadataExt;
@@ -303,8 +283,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new_in("/dev/shm").unwrap();
         let metadata = file.as_file().metadata().unwrap();
         let count = |device| {
-            descriptors(std::process::id())
-                .map(|all| open_files(&all, Some(device), metadata.ino()).len())
+            Scans::default().count(std::process::id(), Some(device), metadata.ino(), usize::MAX)
         };
         assert_eq!(count(metadata.dev()), Some(1));
         let _again = file.reopen().unwrap();

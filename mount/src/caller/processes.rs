@@ -8,6 +8,7 @@ use fuser::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::Caller;
+use super::descriptors::Scans;
 use crate::formats::{convert, v1};
 use crate::kernel::Waiting;
 
@@ -67,6 +68,30 @@ pub trait Processes: Send + Sync + 'static {
     /// Returns true if the opener of `file` is known to have its inode open, and to share none of
     /// these open file descriptions with `process`.
     fn is_apart(&self, process: ProcessId, device: Option<u64>, file: Opening) -> bool;
+
+    /// Like [`Processes::count_open`], as a part of the question that owns `scans`. Stops counting
+    /// at `enough`, which may save a scan.
+    fn count_open_with(
+        &self,
+        _scans: &mut Scans,
+        process: ProcessId,
+        device: Option<u64>,
+        file: Opening,
+        enough: usize,
+    ) -> Option<usize> {
+        self.count_open(process, device, file).map(|count| count.min(enough))
+    }
+
+    /// Like [`Processes::is_apart`], as a part of the question that owns `scans`.
+    fn is_apart_with(
+        &self,
+        _scans: &mut Scans,
+        process: ProcessId,
+        device: Option<u64>,
+        file: Opening,
+    ) -> bool {
+        self.is_apart(process, device, file)
+    }
 
     /// Returns whether a thread requests a POSIX lock, as opposed to a flock or an OFD lock. The
     /// requests that the mount gets do not tell them apart.

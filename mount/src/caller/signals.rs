@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use procfs_core::process::{Stat, StatFlags, Status};
 
-use super::{Caller, exists, number_of, read_proc, stat_of, status_of, threads_of};
+use super::{Caller, exists, read_proc, stat_of, status_of, threads_of};
 
 /// The interval between checks of a waiting thread.
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -219,6 +219,11 @@ impl Signals {
             PendingSignal::ForAll
         }
     }
+}
+
+/// Returns one field of proc_pid_status(5).
+fn number_of(text: &str, name: &str, radix: u32) -> Option<u64> {
+    u64::from_str_radix(text.lines().find_map(|line| line.strip_prefix(name))?.trim(), radix).ok()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use super::FileHandle;
 use super::commit::Committer;
 use super::file_handle::{Fences, Writer};
 use super::policy::Trigger;
+use crate::caller::descriptors::Scans;
 use crate::caller::processes::{Opening, Processes, TICK, inspect};
 use crate::failure::Result;
 use crate::locks::registry::{Fence, Lock, LockId};
@@ -92,7 +93,9 @@ impl Committer {
         let device = self.locks.device.get().copied();
         let inherited = inspect(&self.locks.processes, move |processes: &dyn Processes| {
             let process = processes.lineage(thread).first().copied();
-            let count = |opening| processes.count_open(process?, device, opening);
+            let scans = &mut Scans::default();
+            let mut count =
+                |opening| processes.count_open_with(scans, process?, device, opening, 1);
             openings.into_iter().map(|opening| count(opening) > Some(0)).collect::<Vec<_>>()
         });
         for (file, is_inherited) in files.iter().zip(inherited.await) {

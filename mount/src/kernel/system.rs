@@ -110,6 +110,14 @@ impl Descriptor {
     }
 }
 
+/// Returns whether two threads are known to have the same table of descriptors.
+pub(crate) fn share_descriptors(one: u32, other: u32) -> bool {
+    const KCMP_FILES: libc::c_long = 2;
+    let [one, other, unused] = [one, other, 0].map(|number| number as libc::c_long);
+    // SAFETY: the call takes five numbers and accesses no memory.
+    unsafe { libc::syscall(libc::SYS_kcmp, one, other, KCMP_FILES, unused, unused) == 0 }
+}
+
 /// A kind of child process: the guard or the helper. Its `argv[0]` selects the role in `main`.
 #[derive(Clone, Copy)]
 pub(crate) struct Role(pub &'static CStr);

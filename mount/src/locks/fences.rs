@@ -12,6 +12,7 @@ use znodefs::client::{Error, Operations};
 use super::holder::LockedFile;
 use super::registry::{Fence, Lock, LockId, LockKind, Registry, ids};
 use super::{Locks, Openings};
+use crate::caller::descriptors::Scans;
 use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result};
 use crate::tree::{Condition, Target};
@@ -65,7 +66,9 @@ impl Locks {
             drop(registry);
             let inodes = locks.values().filter_map(|lock| Some(lock.holder.file()?.opening.inode));
             let openings = open_files(inodes, &openings, &locked);
-            let find = |lock: Lock| lock.holder.find(lock.since, processes, &lineage, &openings);
+            let scans = &mut Scans::default();
+            let mut find =
+                |lock: Lock| lock.holder.find(lock.since, processes, scans, &lineage, &openings);
             locks.into_iter().map(|(id, lock)| (id, find(lock))).collect()
         });
         let findings = findings.await;

@@ -6,6 +6,7 @@ mod file;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::caller::descriptors::Scans;
 use crate::caller::processes::{ProcessId, Processes};
 use crate::formats::{convert, v1};
 pub(crate) use file::LockedFile;
@@ -103,6 +104,7 @@ impl Holder {
         &self,
         since: Duration,
         processes: &dyn Processes,
+        scans: &mut Scans,
         lineage: &[ProcessId],
         openings: &BTreeMap<u64, Vec<LockedFile>>,
     ) -> Finding {
@@ -121,22 +123,23 @@ impl Holder {
             }
             Holder::File(file) => {
                 let openings = &openings[&file.opening.inode];
-                let has_it = |at: &usize| file.is_open_in(processes, &lineage[*at..], openings);
+                let has_it =
+                    |at: &usize| file.is_open_in(processes, scans, &lineage[*at..], openings);
                 Finding { distance: (0..lineage.len()).find(has_it), settled: None }
             }
             Holder::Owner(_, process) => {
                 Finding { distance: distance(Some(*process)), settled: None }
             }
             Holder::Orphan(file, known) => {
-                let has_it = |one: &ProcessId| {
-                    file.is_open_in(processes, &[*one], &[*file]) && processes.runs(*one)
+                let mut has_it = |one: &ProcessId| {
+                    file.is_open_in(processes, scans, &[*one], &[*file]) && processes.runs(*one)
                 };
                 let is_known = known.is_some_and(|one| processes.is_thread_of(one.pid, one.pid));
-                if is_known && distance(*known).is_none() && !lineage.iter().any(has_it) {
+                if is_known && distance(*known).is_none() && !lineage.iter().any(&mut has_it) {
                     return Finding { distance: None, settled: None };
                 }
                 let holder =
-                    known.filter(has_it).or_else(|| processes.all().into_iter().find(has_it));
+                    known.filter(&mut has_it).or_else(|| processes.all().into_iter().find(has_it));
                 let settled = holder.map_or(Holder::NONE, |_| Holder::Orphan(*file, holder));
                 Finding { distance: distance(holder), settled: Some(settled) }
             }

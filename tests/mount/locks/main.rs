@@ -1,6 +1,7 @@
 //! flock, fcntl and lock areas on several mounts of a tree.
 
 mod areas;
+mod busy_callers;
 mod cut;
 mod exclusion;
 mod herd;

@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 
+use crate::caller::descriptors::Scans;
 use crate::caller::processes::{Opening, ProcessId, Processes, TICK};
 use crate::formats::{convert, v1};
 
@@ -26,6 +27,7 @@ impl LockedFile {
     pub(super) fn is_open_in(
         &self,
         processes: &dyn Processes,
+        scans: &mut Scans,
         lineage: &[ProcessId],
         all: &[LockedFile],
     ) -> bool {
@@ -39,19 +41,30 @@ impl LockedFile {
             Some((user.unwrap_or(usize::MAX), Reverse(last)))
         };
         let Some(own) = rank(self) else { return false };
-        let Some(count) = processes.count_open(process, self.device, self.opening) else {
-            return own.0 == 0;
+        let has_more_than = |scans: &mut Scans, files: usize| {
+            let count =
+                processes.count_open_with(scans, process, self.device, self.opening, files + 1);
+            count.map(|count| count > files)
         };
-        let is_kept_apart = |file: &LockedFile| {
+        let is_kept_apart = |scans: &mut Scans, file: &LockedFile| {
             let Opening { thread, time, .. } = file.opening;
             file.user_among(processes, lineage) != Some(0)
                 && !all.iter().any(|it| it.opening.thread == thread && it.opening.time > time)
-                && processes.is_apart(process, self.device, file.opening)
+                && processes.is_apart_with(scans, process, self.device, file.opening)
         };
-        let is_preferred = |other: &&LockedFile| {
-            rank(other).is_some_and(|rank| rank < own) && !is_kept_apart(other)
-        };
-        count > 0 && all.iter().filter(is_preferred).count() < count && !is_kept_apart(self)
+
+        // Usually no other file ranks before this one, and then one descriptor decides.
+        let mut has_it = has_more_than(scans, 0);
+        if has_it == Some(true) {
+            let is_preferred = |other: &&LockedFile| {
+                rank(other).is_some_and(|rank| rank < own) && !is_kept_apart(scans, other)
+            };
+            let preferred = all.iter().filter(is_preferred).count();
+            if preferred > 0 {
+                has_it = has_more_than(scans, preferred);
+            }
+        }
+        has_it.map_or(own.0 == 0, |has_it| has_it && !is_kept_apart(scans, self))
     }
 
     /// Returns the index in `lineage` of the nearest process that has opened or locked the file.

@@ -1,6 +1,7 @@
 //! Warns of two file locks that do not exclude other hosts: flock(2) on a directory, and a lock on
 //! a file that another host renames. For neither does the mount get a request that it could refuse.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -31,33 +32,54 @@ pub(crate) fn directory_opened(fs: &Arc<Filesystem>, caller: Caller, handle: u64
     let fs = fs.clone();
     tokio::spawn(async move {
         fs.tree.sleep(PAUSE_MIN).await;
-        let mut opened = std::mem::take(&mut *fs.opened_directories.0.lock());
-        opened.retain(|(_, handle)| fs.listings.inode_of(*handle).is_some());
+        let opened = std::mem::take(&mut *fs.opened_directories.0.lock());
+        let mut by_thread: HashMap<u32, Vec<u64>> = HashMap::new();
         for (caller, handle) in opened {
-            tokio::spawn(watch_directory(Arc::downgrade(&fs), caller, handle));
+            if fs.listings.inode_of(handle).is_some() {
+                by_thread.entry(caller.thread).or_default().push(handle);
+            }
+        }
+        for (thread, handles) in by_thread {
+            tokio::spawn(watch_directories(Arc::downgrade(&fs), thread, handles));
         }
     });
 }
 
-async fn watch_directory(fs: Weak<Filesystem>, opener: Caller, handle: u64) -> Option<()> {
+/// Checks a thread's directories until each is closed or locked, with one scan for all of them.
+async fn watch_directories(fs: Weak<Filesystem>, opener: u32, mut handles: Vec<u64>) -> Option<()> {
     let tree = fs.upgrade()?.tree.clone();
+    let inode_of = |handle: u64| fs.upgrade()?.listings.inode_of(handle);
     let mut pause = PAUSE_MIN;
-    let inode = loop {
-        let inode = fs.upgrade()?.listings.inode_of(handle).filter(|_| exists(opener.thread))?;
-        if opener.inspect(move |opener| opener.has_local_lock(inode)).await {
-            break inode;
+    loop {
+        let open = handles.iter().filter_map(|handle| Some((*handle, inode_of(*handle)?)));
+        let open: Vec<_> = open.collect();
+        if open.is_empty() || !exists(opener) {
+            return None;
         }
+
+        let locked = Caller::of_thread(opener).inspect(Caller::local_locks).await;
+        handles.clear();
+        for (handle, inode) in open {
+            if locked.contains(&inode) {
+                warn_locked_directory(&*fs.upgrade()?, inode);
+            } else {
+                handles.push(handle);
+            }
+        }
+
         tree.sleep(pause).await;
         pause = PAUSE_MAX.min(2 * pause);
-    };
-    let fs = fs.upgrade()?;
-    let path = fs.cache.inode(inode).ok()?.path;
-    fs.locks.is_due(Topic::LockedDirectory, &path).then(|| {
+    }
+}
+
+fn warn_locked_directory(fs: &Filesystem, inode: u64) {
+    let Ok(path) = fs.cache.inode(inode).map(|inode| inode.path) else { return };
+    if fs.locks.is_due(Topic::LockedDirectory, &path) {
         tracing::warn!(
             %path,
             "flock on a directory is local: it excludes no other host (lock a file instead)"
         );
-    })
+    }
 }
 
 /// Warns if the deletion of a znode turns out to be the rename of a file that is locked here.

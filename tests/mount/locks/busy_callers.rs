@@ -1,0 +1,93 @@
+//! What a call costs the mount does not depend on what else its program has open. The tests count the
+//! mount's reads, which include those of `/proc`.
+
+use std::process::Command;
+
+use znodefs_tests::{Server, Znoded};
+
+/// `reads(act)` returns how many reads and bytes an action costs the mount.
+const PRELUDE: &str = "
+import fcntl, os, select, socket, sys
+def counters():
+    fields = dict(line.split(': ') for line in open(f'/proc/{sys.argv[1]}/io'))
+    return int(fields['syscr']), int(fields['rchar'])
+def reads(act):
+    before = counters()
+    act()
+    return [after - earlier for after, earlier in zip(counters(), before)]
+def write():
+    with open('file', 'w') as file:
+        file.write('value')
+";
+
+/// Runs a program after the [`PRELUDE`], behind a command. Returns the numbers that it prints.
+fn run(command: &[&str], program: &str) -> Vec<u64> {
+    let server = Znoded::start();
+    let mut mount = server.mount(&[]);
+    let mut python = Command::new("env");
+    python.args(command).args(["python3", "-I", "-c", &format!("{PRELUDE}{program}")]);
+    python.arg(mount.process().pid().to_string());
+    let output = mount.shell().run(&mut python).ok();
+    output.split_whitespace().map(|number| number.parse().unwrap()).collect()
+}
+
+#[test]
+fn after_its_first_write_the_other_files_of_a_daemon_under_flock_are_not_read() {
+    let program = "
+files = [open('/dev/null') for _ in range(800)]
+log = os.open('log', os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+write()
+print(reads(write)[0], reads(lambda: os.write(log, b'line'))[0])";
+    let reads = run(&["flock", "lock"], program);
+    assert!(reads[0] < 200 && reads[1] < 200, "{reads:?}");
+}
+
+#[test]
+fn the_reads_for_a_write_are_linear_in_the_locks_of_the_writer() {
+    let program = "
+locks = []
+for count in 50, 150:
+    while len(locks) < count:
+        locks.append(os.open(f'shard-{len(locks)}', os.O_RDONLY | os.O_CREAT))
+        fcntl.flock(locks[-1], fcntl.LOCK_EX)
+    print(reads(write)[0])";
+    let reads = run(&[], program);
+    assert!(reads[0] < 10 * 50 && reads[1] < 10 * 150, "{reads:?}");
+}
+
+#[test]
+fn the_fdinfo_of_sockets_and_epoll_is_never_read() {
+    let program = "
+poll = select.epoll()
+sockets = [socket.socket(socket.AF_UNIX) for _ in range(800)]
+for one in sockets:
+    poll.register(one)
+def lock():
+    with open('lock', 'w') as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+print(*reads(lock))";
+    let reads = run(&[], program);
+    assert!(reads[0] < 200 && reads[1] < 30_000, "{reads:?}");
+}
+
+#[test]
+fn directories_that_are_opened_together_are_checked_for_locks_together() {
+    let server = Znoded::start();
+    let mut mount = server.mount(&[]);
+    mount.sh("mkdir d{1..200}").ok();
+    let pid = mount.process().pid();
+    let reads = || -> u64 {
+        let text = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap();
+        text.lines().find_map(|line| line.strip_prefix("syscr: ")).unwrap().parse().unwrap()
+    };
+    let before = reads();
+
+    let open = (1..=200).map(|number| std::fs::File::open(mount.join(format!("d{number}"))));
+    let directories: Vec<_> = open.map(Result::unwrap).collect();
+    directories[199].lock().unwrap();
+    mount.process().wait_for_log("path=/d200");
+    // One check of each directory with its own scan would take 200 × 200 reads, and each is checked
+    // again while it stays open.
+    let reads = reads() - before;
+    assert!(reads < 2 * 200 * 200, "{reads}");
+}
