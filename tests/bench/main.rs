@@ -6,6 +6,7 @@ mod elections;
 mod events;
 mod failover;
 mod fleet;
+mod growth;
 mod handshakes;
 mod history;
 mod mirror;
@@ -25,6 +26,7 @@ fn main() -> Result<()> {
         "events" => events::run(),
         "failover" => failover::run(),
         "fleet" => fleet::run(),
+        "growth" => growth::run(),
         "handshakes" => handshakes::run(),
         "history" => history::run(),
         "mirror" => mirror::run(),
