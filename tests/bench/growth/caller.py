@@ -17,9 +17,10 @@ from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-REPETITIONS = 15
-# The mount finds a writer's locks once in 10 ms, and checks a directory 50 ms after its opening.
-PAUSE = 0.012
+REPETITIONS = 9
+# The mount counts as idle after this time without work. It finds a writer's locks once in 10 ms.
+QUIET = 0.012
+# The mount checks a directory for flock 50 ms after its opening.
 DIRECTORY_PAUSE = 0.06
 IN_CREATE = 0x100
 
@@ -92,6 +93,15 @@ def calls(log: int) -> Iterator[str]:
     yield "rmdir"
 
 
+def when_idle(clock: int) -> int:
+    """Returns the mount's processor time once it has done the work that follows a call."""
+    before, now = -1, time.clock_gettime_ns(clock)
+    while now != before:
+        time.sleep(QUIET)
+        before, now = now, time.clock_gettime_ns(clock)
+    return now
+
+
 def main() -> None:
     mount, kind, count, local = sys.argv[1:]
     # The result of clock_getcpuclockid(3), which Python lacks.
@@ -104,10 +114,9 @@ def main() -> None:
         hold(kind, int(count), Path(local), stack)
         log = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
         for _ in range(REPETITIONS):
-            time.sleep(PAUSE)
-            before = time.clock_gettime_ns(clock)
+            before = when_idle(clock)
             for name in calls(log):
-                after = time.clock_gettime_ns(clock)
+                after = when_idle(clock)
                 costs[name].append(after - before)
                 before = after
 
