@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Command;
 
+use nix::sys::signal::Signal;
 use znodefs::wire::Request;
 use znodefs_tests::{
     Directory, Mount, Proxy, Server, Shell, WireClient, Znoded, binary, wait_until,
@@ -65,7 +66,7 @@ fn stale_is_refused_with_the_limit_as_the_reason() {
 
 #[test]
 fn an_early_mount_ends_with_the_limit_as_the_reason() {
-    let (server, _client) = exhausted();
+    let (server, mut client) = exhausted();
     let proxy = Proxy::of(&server.address());
     proxy.cut();
     let mut mount = Mount::of(proxy.address(), &["-o", "early"]);
@@ -74,4 +75,8 @@ fn an_early_mount_ends_with_the_limit_as_the_reason() {
     assert!(!mount.process().wait(LIMIT).expect("the mount ends").success());
     let log = mount.process().log_text();
     assert!(log.contains("option early requires a watch") && log.contains(REASON), "{log}");
+
+    client.delete("/0").unwrap();
+    mount.restart(Signal::SIGTERM, &["-o", "early", proxy.address()]);
+    assert_eq!(mount.sh("ls -d 1; cat @status/events").ok(), "1\nall\n");
 }
