@@ -89,10 +89,13 @@ fn each_kind_is_broken_and_nothing_else(server: &dyn Server, admin: &Shell) {
     mount.sh(script).ok();
     let mut client = WireClient::connect(&server.address());
     client.create_with("/service", None, CreateMode::Ephemeral).unwrap();
-    client.create_with("/plain/copy__lock__", None, CreateMode::PersistentSequential).unwrap();
-    for path in ["/", "/run", "/run/dir/note", "/plain", "/member", "/service", "/missing"] {
+    let copy = client.create_with("/plain/copy__lock__", None, CreateMode::PersistentSequential);
+    let remedy = format!("znode rm {}", copy.unwrap());
+    for path in ["/", "/run", "/run/dir/note", "/member", "/service", "/missing"] {
         admin.sh(&format!("znode locks --break {path}")).ends_saying(1, &["no lock is held"]);
     }
+    admin.sh("znode locks --break /plain").ends_saying(1, &[&remedy]);
+    admin.sh(&remedy).ok();
     admin.sh("znode locks --break").fails("required");
 
     let mut queued =
