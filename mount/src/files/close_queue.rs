@@ -14,7 +14,7 @@ use super::{FileHandle, OpenFiles};
 use crate::caller::Caller;
 use crate::formats::v5::SavedClose;
 use crate::formats::{Convert, convert, v5};
-use crate::kernel::mutex::Mutex;
+use crate::kernel::mutex::{Mutex, order};
 use crate::locks::table::LockKey;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ struct State {
 
 #[derive(Default)]
 pub(crate) struct CloseQueue {
-    state: Mutex<State>,
+    state: Mutex<State, order::Closes>,
     /// Notified whenever a close leaves the queue.
     pub advanced: Notify,
     /// The session in which a request last found the servers with a quorum.

@@ -21,7 +21,7 @@ use crate::formats::v1::SavedStale;
 use crate::formats::v7::Format7;
 use crate::formats::{Convert, convert, v1};
 use crate::kernel::Timer;
-use crate::kernel::mutex::Mutex;
+use crate::kernel::mutex::{Mutex, order};
 use crate::metadata::permission::ProvedIdentities;
 use crate::options::limit::Limit;
 use downloads::Downloads;
@@ -61,7 +61,7 @@ pub(crate) struct Stale {
     clock: Arc<dyn Timer>,
     /// The session, to ask whether the servers reject its certificate. Set by [`Tree::with_stale`].
     service: Option<Weak<dyn Service>>,
-    state: Mutex<StaleState>,
+    state: Mutex<StaleState, order::Stale>,
     refresh_due: Notify,
     disconnected: Notify,
 }

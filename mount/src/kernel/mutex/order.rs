@@ -29,10 +29,13 @@ order! {
     TakeOver,
     /// The files that have lost data.
     Incomplete,
+    HolderNames,
     Ephemerals,
     LockTable,
     Registry,
     View,
+    /// The closes that wait out an outage.
+    Closes,
     /// A table of open files or directories.
     Handles,
     /// The value and the buffer of an open file.
@@ -42,6 +45,8 @@ order! {
     Rewrites,
     /// The pipe to the replay helper.
     HelperPipe,
+    /// The last known state, under which requests are sent.
+    Stale,
     /// Every mutex that names no rank. Its holder locks nothing else.
     Leaf,
 }

@@ -9,12 +9,12 @@ use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, Permissions, Zxid};
 
-use crate::kernel::mutex::Mutex;
+use crate::kernel::mutex::{Mutex, order};
 use crate::tree::{Tree, Znode};
 
 /// The paths and czxids of the locks whose holders this process has named.
 #[derive(Default)]
-pub(in crate::tree) struct Named(Mutex<Vec<(String, Zxid)>>);
+pub(in crate::tree) struct Named(Mutex<Vec<(String, Zxid)>, order::HolderNames>);
 
 impl Tree {
     /// Stores the name of a new lock's holder in an ephemeral znode, and deletes such znodes of
