@@ -101,6 +101,10 @@ impl Directory {
         Ok(path)
     }
 
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
     pub fn bundle_path(&self, name: &HostName) -> PathBuf {
         self.path.join(format!("{name}.bundle"))
     }

@@ -40,6 +40,25 @@ pub struct Host {
     for_mounts: Option<Identity>,
 }
 
+impl Host {
+    /// Returns whether a member is this host. Its ID alone does not tell, since two copies of the
+    /// directory may have given one ID to different hosts.
+    pub fn is(&self, member: &Member) -> bool {
+        let Identity { name, aliases, .. } = &self.identity;
+        self.server_id == Some(member.server_id.byte())
+            && [name].into_iter().chain(aliases).any(|name| has_name(member, name))
+    }
+}
+
+pub fn has_name(member: &Member, name: &HostName) -> bool {
+    member.addresses.iter().any(|(host, ..)| host.eq_ignore_ascii_case(name.as_str()))
+}
+
+/// Returns the first host of a member's line.
+pub fn name_of(member: &Member) -> &str {
+    member.addresses.first().map_or("", |(host, ..)| host)
+}
+
 #[derive(Serialize, Deserialize)]
 pub struct Roster {
     format: u32,
@@ -163,6 +182,47 @@ impl Roster {
         self.members = members;
     }
 
+    /// Returns the members that are none of the hosts. Another copy of the directory has added them.
+    pub fn unlisted(&self) -> impl Iterator<Item = &Member> {
+        self.members.0.iter().filter(|member| !self.hosts.iter().any(|host| host.is(member)))
+    }
+
+    /// Gives a replica the ID of the [unlisted](Self::unlisted) member of its name, if there is one.
+    /// Returns whether there is.
+    pub fn adopt(&mut self, name: &HostName) -> Result<bool, Failure> {
+        let member = self.unlisted().find(|member| has_name(member, name));
+        let Some(id) = member.map(|member| member.server_id.byte()) else { return Ok(false) };
+        let has_id = |host: &&Host| host.server_id == Some(id) && host.identity.name != *name;
+        if let Some(other) = self.admitted().find(has_id).map(|host| &host.identity.name) {
+            return Err(Failure::failed(format!(
+                "{name} is server.{id}, but this directory has given that ID to {other} (revoke \
+                 {other} first)"
+            )));
+        }
+        self.named(name)?.server_id = Some(id);
+        Ok(true)
+    }
+
+    /// Returns the ID of the member that has to leave when a replica is replaced, if it still is
+    /// one. Fails if its ID belongs to another member, which the administrator may take for it.
+    pub fn leaving(&self, name: &HostName) -> Result<Option<u8>, String> {
+        let listed = self.hosts.iter().rfind(|host| host.identity.name == *name);
+        let is_meant =
+            |member: &&Member| has_name(member, name) || listed.is_some_and(|host| host.is(member));
+        if let Some(member) = self.members.0.iter().find(is_meant) {
+            return Ok(Some(member.server_id.byte()));
+        }
+        let Some(other) = listed.and_then(|host| self.members.find(host.server_id)) else {
+            return Ok(None);
+        };
+        Err(format!(
+            "{name} is not a member: server.{} is {}, which another copy of the directory has \
+             added; nothing was changed (name a member in --replace, or leave it out)",
+            other.server_id,
+            name_of(other)
+        ))
+    }
+
     /// Makes these replicas the voters, and revokes all others.
     pub fn replace_replicas(&mut self, names: &[HostName], now: i64) -> Result<(), Failure> {
         let mut members = Vec::new();
@@ -184,6 +244,8 @@ impl Roster {
         if members.len() != names.len() {
             return Err(Failure::usage("a name is used twice"));
         }
+        let unlisted = self.unlisted().filter_map(|member| name_of(member).parse().ok());
+        others.extend(unlisted.filter(|name| self.find_admitted(name).is_none()));
         others.iter().for_each(|name| self.revoke(name, now));
         self.set_members(Members(members), now);
         Ok(())
@@ -236,7 +298,7 @@ impl Roster {
     }
 
     pub fn votes(&self, host: &Host) -> bool {
-        self.members.find(host.server_id).is_some_and(Member::votes)
+        self.members.0.iter().any(|member| host.is(member) && member.votes())
     }
 
     pub fn bundle(&self, host: &Host, authority: &str) -> Bundle {

@@ -8,7 +8,7 @@ use znodefs::wire::role::Role;
 use znodefs::wire::role::rule::{GROUPS_MAX, Group};
 
 use super::super::reconfig::ReconfigCommand;
-use super::administrator::{Lifetime, read_members, say, say_join};
+use super::administrator::{Lifetime, read_members, say, say_join, warn_of_unlisted};
 use super::revoke::revoke;
 use crate::cli::arguments::parse_duration;
 use crate::cli::connector::{Connector, Given, close};
@@ -17,12 +17,13 @@ use crate::cli::failure::Failure;
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
 use crate::cli::setup::machine;
-use crate::cli::setup::roster::Host;
+use crate::cli::setup::roster::{Host, Roster, has_name, name_of};
 
 /// Create the bundle of another host; without options, it may only read
 ///
 /// Works offline, and changes no ACL. A new replica has no vote at first: repeat the command after
-/// the host has joined. So a mistyped or absent host never counts for the quorum.
+/// the host has joined. So a mistyped or absent host never counts for the quorum. A member that DIR
+/// lacks, since DIR comes from an older backup, gets a new key and keeps its vote.
 ///
 /// A host that gets further groups keeps its expiry, unless --valid-for is given.
 #[derive(Debug, clap::Args)]
@@ -72,10 +73,16 @@ impl AddCommand {
             return Err(Failure::usage(format!("a host can have at most {GROUPS_MAX} groups")));
         }
         let mut directory = Directory::open(&self.directory)?;
-        let leaving = self.leaving(&mut directory)?;
+        self.add(&mut directory, given).await?;
+        warn_of_unlisted(&directory);
+        Ok(())
+    }
+
+    async fn add(&self, directory: &mut Directory, given: Given) -> Result<(), Failure> {
+        self.check_replace(&mut directory.roster)?;
         let name = &self.host;
         let Some(host) = directory.roster.find_admitted(name).cloned() else {
-            return self.issue(&mut directory);
+            return self.issue(directory);
         };
         let role = host.identity.role.name();
         if host.identity.role != self.role() {
@@ -84,16 +91,18 @@ impl AddCommand {
             )));
         }
         if !self.groups.is_empty() && self.groups != host.identity.groups {
-            return self.add_groups(&mut directory);
+            return self.add_groups(directory);
         }
+        let is_adopted = self.replica && directory.roster.adopt(name)?;
         directory.save()?;
-        if self.replica && (leaving.is_some() || !directory.roster.votes(&host)) {
-            return self.give_vote(&mut directory, given, &host, leaving).await;
+        if self.replica && !is_adopted && (self.replace.is_some() || !directory.roster.votes(&host))
+        {
+            return self.give_vote(directory, given, &host).await;
         }
         say(format!(
             "the {role} {name} keeps its key; revoke it first for a new one. To reinstall it:"
         ))?;
-        say_join(&directory, name)
+        say_join(directory, name)
     }
 
     fn role(&self) -> Role {
@@ -105,23 +114,27 @@ impl AddCommand {
         }
     }
 
-    /// Returns the server ID of `--replace`.
-    fn leaving(&self, directory: &mut Directory) -> Result<Option<u8>, Failure> {
-        let Some(name) = &self.replace else { return Ok(None) };
-        match directory.roster.named(name)?.server_id {
-            None => Err(Failure::failed(format!("cannot replace {name}: it is not a replica"))),
-            _ if *name == self.host => Err(Failure::usage(format!(
-                "cannot replace {name} by itself (a reinstalled replica joins with its bundle again)"
-            ))),
-            id => Ok(id),
+    /// Checks that `--replace` names another replica of the directory, or a stored member.
+    fn check_replace(&self, roster: &mut Roster) -> Result<(), Failure> {
+        let Some(name) = &self.replace else { return Ok(()) };
+        let is_member = roster.members.0.iter().any(|member| has_name(member, name));
+        if !is_member && roster.named(name)?.server_id.is_none() {
+            return Err(Failure::failed(format!("cannot replace {name}: it is not a replica")));
         }
+        if *name == self.host {
+            return Err(Failure::usage(format!(
+                "cannot replace {name} by itself (a reinstalled replica joins with its bundle again)"
+            )));
+        }
+        Ok(())
     }
 
     fn issue(&self, directory: &mut Directory) -> Result<(), Failure> {
         let role = self.role();
         directory.issue(&self.host, role, &self.groups, self.lifetime.validity())?;
+        let needs_vote = self.replica && !directory.roster.adopt(&self.host)?;
         directory.save()?;
-        let then = if self.replica { ", then repeat this command to give it a vote" } else { "" };
+        let then = if needs_vote { ", then repeat this command to give it a vote" } else { "" };
         say(format!("added the {} {}. Install its bundle{then}:", role.name(), self.host))?;
         say_join(directory, &self.host)
     }
@@ -155,7 +168,6 @@ impl AddCommand {
         directory: &mut Directory,
         mut given: Given,
         host: &Host,
-        leaving: Option<u8>,
     ) -> Result<(), Failure> {
         let name = &self.host;
         // A session on the new replica proves that it has this name and follows the leader.
@@ -170,7 +182,7 @@ impl AddCommand {
             Client::connect(&servers, connector.client_options()?).await.map_err(|error| {
                 no_vote(&format!("{error} (install its bundle first, or revoke a mistyped host)"))
             })?;
-        let changed = self.reconfigure(&connector, &client, directory, host, leaving).await;
+        let changed = self.reconfigure(&connector, &client, directory, host).await;
         close(&client).await;
         changed.map_err(|failure| no_vote(failure.message()))?;
         directory.save()?;
@@ -188,10 +200,12 @@ impl AddCommand {
         client: &Client,
         directory: &mut Directory,
         host: &Host,
-        leaving: Option<u8>,
     ) -> Result<(), Failure> {
         let roster = &mut directory.roster;
         roster.set_members(read_members(client).await?, machine::now());
+        let leaving = self.replace.as_ref().map(|name| roster.leaving(name)).transpose();
+        let leaving = leaving.map_err(Failure::failed)?.flatten();
+
         let voter = roster.as_voter(host).filter(|voter| voter.server_id == server_id(client));
         let voter =
             voter.ok_or_else(|| Failure::failed("it runs with another myid than its bundle's"))?;
@@ -201,7 +215,14 @@ impl AddCommand {
                 roster.set_members(read_members(client).await?, machine::now());
                 Ok(())
             }
-            Some(member) if *member == voter && roster.members.find(leaving).is_none() => Ok(()),
+            Some(member) if *member == voter && leaving.is_none() => Ok(()),
+            Some(member) if !host.is(member) => Err(Failure::failed(format!(
+                "server.{} is {}, which another copy of the directory has added (revoke {}, and \
+                 add it again to give it a free ID)",
+                member.server_id,
+                name_of(member),
+                self.host
+            ))),
             Some(member) => Err(Failure::failed(format!(
                 "server.{} is a member already (change members with 'znode reconfig')",
                 member.server_id

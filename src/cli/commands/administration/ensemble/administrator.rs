@@ -8,11 +8,12 @@ use znodefs::client::Client;
 
 use super::super::config;
 use crate::cli::arguments::parse_duration;
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::{print_line, shell_word};
 use crate::cli::setup::bundle::Members;
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
+use crate::cli::setup::roster::name_of;
 use crate::cli::setup::{authority, machine};
 
 /// Ten years of 365.25 days.
@@ -55,6 +56,18 @@ pub fn say(text: impl std::fmt::Display) -> Result<(), Failure> {
 pub fn say_join(directory: &Directory, name: &HostName) -> Result<(), Failure> {
     let bundle = shell_word(&directory.bundle_path(name).to_string_lossy());
     say(format!("  ssh root@{name} znode ensemble join - < {bundle}"))
+}
+
+/// Warns of the stored members for which the directory makes no bundle.
+pub fn warn_of_unlisted(directory: &Directory) {
+    let path = shell_word(&directory.path().to_string_lossy());
+    for member in directory.roster.unlisted() {
+        let (id, name) = (member.server_id, shell_word(name_of(member)));
+        print_message(&format!(
+            "warning: {name} is server.{id} of the ensemble, but missing in {path}, so it gets no \
+             new bundle (run 'znode ensemble add {path} {name} --replica', and install that bundle)"
+        ));
+    }
 }
 
 pub async fn read_members(client: &Client) -> Result<Members, Failure> {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 use znodefs::wire::role::rule::Group;
 
-use super::administrator::{format_time, say};
+use super::administrator::{format_time, say, warn_of_unlisted};
 use crate::cli::failure::Failure;
 use crate::cli::output::{format_json, print_table};
 use crate::cli::setup::directory::Directory;
@@ -39,7 +39,9 @@ struct Row<'a> {
 
 impl HostsCommand {
     pub fn run(self) -> Result<(), Failure> {
-        let roster = Directory::open(&self.directory)?.roster;
+        let directory = Directory::open(&self.directory)?;
+        warn_of_unlisted(&directory);
+        let Directory { roster, .. } = { directory };
         let mut rows = roster.hosts.iter().map(|host| row(&roster, host, machine::now()));
         if self.json {
             return rows.try_for_each(|row| say(format_json(&row)));

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use znodefs::wire::role::Role;
 
-use super::administrator::{Lifetime, format_time, say, say_join};
+use super::administrator::{Lifetime, format_time, say, say_join, warn_of_unlisted};
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
@@ -36,6 +36,7 @@ pub struct RenewCommand {
 impl RenewCommand {
     pub fn run(mut self) -> Result<(), Failure> {
         let mut directory = Directory::open(&self.directory)?;
+        warn_of_unlisted(&directory);
         if self.hosts.is_empty() {
             self.hosts.extend(directory.roster.admitted().map(|host| host.identity.name.clone()));
         }

@@ -8,14 +8,14 @@ use znodefs::wire::role::REVOKED_PATH;
 use znodefs::wire::role::revocation::{entry_data, issuer_in, subject_entry};
 use znodefs::{Acl, CreateMode, ErrorCode, Permissions, path};
 
-use super::administrator::{read_members, say};
+use super::administrator::{read_members, say, warn_of_unlisted};
 use super::replicas::Replicas;
 use crate::cli::connector::{Connector, Given, without_chroot};
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
 use crate::cli::setup::machine;
-use crate::cli::setup::roster::{Host, Roster};
+use crate::cli::setup::roster::{Host, Roster, has_name, name_of};
 use crate::cli::tree::pipeline;
 
 /// Attempts to create a znode while the connection keeps failing.
@@ -45,10 +45,13 @@ impl RevokeCommand {
     pub async fn run(self, given: Given) -> Result<(), Failure> {
         let mut directory = Directory::open(&self.directory)?;
         if let Some(name) = &self.host {
-            return revoke(&mut directory, &given, name).await;
+            revoke(&mut directory, &given, name).await?;
+        } else {
+            publish(&mut directory, &given, None).await?;
+            say("the ensemble has all revocations")?;
         }
-        publish(&mut directory, &given, None).await?;
-        say("the ensemble has all revocations")
+        warn_of_unlisted(&directory);
+        Ok(())
     }
 }
 
@@ -155,15 +158,14 @@ async fn entries(client: &Client, issuer: &str) -> Result<[Vec<String>; 2], Erro
 
 fn check_voters(roster: &Roster, name: Option<&HostName>) -> Result<(), Failure> {
     for member in roster.members.0.iter().filter(|member| member.votes()) {
-        let id = member.server_id.byte();
-        let Some((host, ..)) = member.addresses.first() else { continue };
-        let has_revoked_key = |one: &Host| one.server_id == Some(id) && one.revoked_at.is_some();
-        if name.is_some_and(|name| name.as_str() == host)
+        let (id, host) = (member.server_id, name_of(member));
+        let has_revoked_key = |one: &Host| one.is(member) && one.revoked_at.is_some();
+        if name.is_some_and(|name| has_name(member, name))
             || roster.hosts.iter().any(has_revoked_key)
         {
             return Err(Failure::failed(format!(
-                "{host} is a voter (replace it with 'znode ensemble add --replica', or first run \
-                 'znode reconfig --remove {id}')"
+                "{host} is a voter (replace it with 'znode ensemble add --replica --replace {host}', or \
+                 first run 'znode reconfig --remove {id}')"
             )));
         }
     }
