@@ -15,7 +15,7 @@ use crate::persistence::StorageError;
 use crate::persistence::disk::{Disk, DiskError, if_found};
 use crate::persistence::file_header::{EnsembleId, FileHeader, FileKind};
 use crate::persistence::files;
-use crate::persistence::files::epoch::{EpochError, IDENTITY_NAME};
+use crate::persistence::files::epoch::{EpochError, IDENTITY_NAME, ReplicaIdentity};
 
 /// The file next to the log segments.
 pub(crate) const LOG_IDENTITY_NAME: &str = "log-identity";
@@ -28,6 +28,7 @@ pub(crate) struct LogLocation {
     /// Absolute path of the directory.
     pub directory: String,
     moves: u64,
+    ensemble_id: EnsembleId,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -53,7 +54,8 @@ pub(crate) fn read(data: &dyn Disk) -> Result<Option<LogLocation>, StorageError>
         let file = data.path_of(LOG_DIRECTORY_NAME).display().to_string();
         EpochError::Contents { file, source }
     })?;
-    Ok(Some(LogLocation { directory: payload.directory, moves: header.generation }))
+    let FileHeader { generation: moves, ensemble_id, .. } = header;
+    Ok(Some(LogLocation { directory: payload.directory, moves, ensemble_id }))
 }
 
 fn read_moves(log: &dyn Disk) -> Result<Option<u64>, StorageError> {
@@ -85,6 +87,7 @@ pub(crate) fn check(data: &dyn Disk, log: &dyn Disk) -> Result<(), StorageError>
         // One more after a crash between writing the two files.
         return match read_moves(log)? {
             Some(moves) if moves == location.moves || moves == location.moves + 1 => Ok(()),
+            None if is_being_removed(&location, data, log)? => Ok(()),
             _ => elsewhere(location.directory),
         };
     }
@@ -98,6 +101,17 @@ pub(crate) fn check(data: &dyn Disk, log: &dyn Disk) -> Result<(), StorageError>
         }
         _ => Ok(()),
     }
+}
+
+/// Returns whether a crash has interrupted the removal of both files, which belong to an ensemble
+/// that never formed, and so had no log. The directory must be there, or it may not be mounted.
+fn is_being_removed(
+    location: &LogLocation,
+    data: &dyn Disk,
+    log: &dyn Disk,
+) -> Result<bool, StorageError> {
+    let left = ReplicaIdentity::read_with_previous(data)?.and_then(|(_, left)| left);
+    Ok(left == Some(location.ensemble_id) && if_found(log.list())?.is_some())
 }
 
 /// Durably records that the log is in `log`. Call it after [`check`].

@@ -208,6 +208,34 @@ fn an_empty_member_changes_ensembles_atomically() {
     assert_eq!(seen, [lost, formed]);
 }
 
+#[test]
+fn an_empty_member_with_a_log_directory_starts_after_a_crash_during_its_change() {
+    let (lost, formed) = (EnsembleId([1; 16]), EnsembleId([2; 16]));
+    let identity = ReplicaIdentity { ensemble_id: formed, replica_id: 3 };
+    let open = |data: &MemoryDisk, log: &MemoryDisk| {
+        Storage::open(shared(data), shared(log), StorageOptions::new(3, Some(lost)))
+    };
+    // The disks lose their power independently. The last cuts come after all changes.
+    for (data_cut, log_cut) in (0..25).flat_map(|data| (0..10).map(move |log| (data, log))) {
+        let (data, log) = (MemoryDisk::at("/data", log_cut), MemoryDisk::at("/log", data_cut));
+        open(&data, &log).unwrap();
+        identity.write_over(lost, &data).unwrap();
+        data.cut_power_after(data_cut);
+        log.cut_power_after(log_cut);
+        let is_whole = open(&data, &log).is_ok();
+        assert!(is_whole || (data_cut, log_cut) != (24, 9));
+        data.crash();
+        log.crash();
+
+        let storage =
+            open(&data, &log).unwrap_or_else(|error| panic!("{data_cut}, {log_cut}: {error}"));
+        assert_eq!(storage.identity(), Some(identity));
+        drop(storage);
+        let without_log = open(&data, &MemoryDisk::at("/log", 0)).map(drop);
+        assert!(matches!(without_log, Err(StorageError::LogNotThere { .. })), "{without_log:?}");
+    }
+}
+
 /// Creates a member with transactions 1 to 5 of epoch 1, committed up to `committed`, whose disk
 /// lost the last one.
 fn member_without_last_txn(committed: CommittedPosition) -> MemoryDisk {
