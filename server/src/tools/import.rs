@@ -75,7 +75,7 @@ pub(crate) fn run(arguments: &ImportArguments) -> Result<(), ToolError> {
         tree: &tree,
         imported_sessions: Some(imported),
     };
-    if let Some(replaced) = install(&new)? {
+    if let Some(replaced) = install(&new, &location)? {
         // It contained nothing but a lock file.
         let _ = std::fs::remove_dir_all(replaced);
     }

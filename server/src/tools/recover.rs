@@ -9,7 +9,7 @@ use znodefs::Epoch;
 use super::data_dir::location::Location;
 use super::data_dir::origin;
 use super::data_dir::plan::{RepairAction, RepairPlan, plan};
-use super::data_dir::state::{self, NewDirectory};
+use super::data_dir::state::{self, Installation, NewDirectory};
 use super::data_dir::survey::{Survey, TreeSize};
 use super::error::ToolError;
 use super::repair::loss;
@@ -86,17 +86,25 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), ToolError> {
         tree: &tree,
         imported_sessions: None,
     };
-    let mut kept: Vec<PathBuf> = state::install(&new)?.into_iter().collect();
+    let next_steps = format!(
+        "start this replica; it rejects members of the old ensemble. To add members, first run \
+         `znoded backup` here, then `znoded restore --id N --ensemble-id {ensemble_id} FILE DIR` \
+         on each of them before starting any"
+    );
+    let mut kept = match state::try_install(&new)? {
+        Installation::Done(replaced) => Vec::from_iter(replaced),
+        Installation::Staged(staging) => {
+            say!("after the command below, {next_steps}");
+            let advice = "the new ensemble is ready beside it. Keep the replica stopped, and run";
+            return Err(state::no_exchange(&location, advice, Some(&staging)));
+        }
+    };
     kept.extend(set_log_aside(&location)?);
     say!("{shown} is now replica {replica_id} of the new ensemble {ensemble_id}");
     say!("dropped {sessions} sessions and {ephemerals} ephemeral znodes");
     say!("previous files were moved to:");
     kept.iter().for_each(|path| say!("  {}", path.display()));
-    say!(
-        "start this replica; it rejects members of the old ensemble. To add members, first run \
-         `znoded backup` here, then `znoded restore --id N --ensemble-id {ensemble_id} FILE DIR` \
-         on each of them before starting any"
-    );
+    say!("{next_steps}");
     Ok(())
 }
 

@@ -5,6 +5,7 @@ mod backup;
 mod damage;
 mod history;
 mod inspect;
+mod no_exchange;
 mod origins;
 mod recover;
 mod repair;

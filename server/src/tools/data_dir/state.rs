@@ -7,12 +7,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use nix::errno::Errno;
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use znodefs::{Epoch, Zxid};
 use znodefs_core::codec;
 use znodefs_core::session_id::ImportedSessions;
 use znodefs_core::tree::{DataTree, SnapshotCursor};
 use znodefs_core::txn::Txn;
 
+use super::location::Location;
 use super::log_scan;
 use super::origin::Nonce;
 use super::plan::RepairPlan;
@@ -153,17 +156,72 @@ pub(crate) struct NewDirectory<'a> {
 
 /// Installs a new data directory atomically. Returns the new path of the previous directory, if
 /// any, whose lock the caller must hold.
-pub(crate) fn install(new: &NewDirectory<'_>) -> Result<Option<PathBuf>, ToolError> {
+pub(crate) fn install(
+    new: &NewDirectory<'_>,
+    location: &Location,
+) -> Result<Option<PathBuf>, ToolError> {
+    match try_install(new)? {
+        Installation::Done(replaced) => Ok(replaced),
+        Installation::Staged(staging) => {
+            let _ = std::fs::remove_dir_all(staging);
+            Err(no_exchange(
+                location,
+                "nothing was changed. Run this, and repeat the command",
+                None,
+            ))
+        }
+    }
+}
+
+pub(crate) enum Installation {
+    /// With the new path of the previous directory, if any.
+    Done(Option<PathBuf>),
+    /// The file system cannot exchange directories. The new one is complete, inside this one.
+    Staged(PathBuf),
+}
+
+/// Like [`install`], but keeps a new directory that cannot take the place of the previous one. Two
+/// renames are no substitute: after a crash between them, the replica would start empty.
+pub(crate) fn try_install(new: &NewDirectory<'_>) -> Result<Installation, ToolError> {
     let stamp = timestamp::for_names(timestamp::now_ms());
     let staging = new.data_dir.join(format!("znodefs-new-{stamp}-{}", std::process::id()));
     let installed = build(new, &staging).and_then(|disk| {
-        let replaced = swap(new.data_dir, &staging, &stamp);
+        let installed = swap(new.data_dir, &staging, &stamp);
         drop(disk);
-        replaced
+        installed
     });
-    // On success it is empty.
-    let _ = std::fs::remove_dir_all(&staging);
+    if !matches!(installed, Ok(Installation::Staged(_))) {
+        // On success it is empty.
+        let _ = std::fs::remove_dir_all(&staging);
+    }
     installed
+}
+
+/// Explains that the directories of a replica must be moved by hand, and lists the commands. These
+/// also put the directory inside `staging` in their place.
+pub(crate) fn no_exchange(location: &Location, advice: &str, staging: Option<&Path>) -> ToolError {
+    let word = |path: &Path| {
+        let path = std::path::absolute(path).unwrap_or_else(|_| path.into());
+        let path = path.to_string_lossy();
+        shlex::try_quote(&path).map_or_else(|_| path.to_string(), String::from)
+    };
+    let aside = format!("{DIRECTORY_NAME}.before-{}", timestamp::for_names(timestamp::now_ms()));
+    let mut old = vec![location.data_path(), location.log_path()];
+    old.dedup();
+    let moves = old.into_iter().filter(|old| old.exists());
+    let moves = moves.map(|old| format!("mv {} {}", word(&old), word(&old.with_file_name(&aside))));
+
+    let data = word(&location.data_path());
+    let last = staging.map(|staging| {
+        format!("mv {} {data} && rmdir {}", word(&staging.join(DIRECTORY_NAME)), word(staging))
+    });
+    let commands: Vec<String> = moves.chain(last).collect();
+    ToolError::DataDirectory(format!(
+        "cannot replace {}: its file system cannot exchange two directories (RENAME_EXCHANGE); \
+         {advice}: {} && sync",
+        location.data_path().display(),
+        commands.join(" && ")
+    ))
 }
 
 fn build(new: &NewDirectory<'_>, staging: &Path) -> Result<Arc<dyn Disk>, ToolError> {
@@ -188,7 +246,7 @@ pub(crate) fn write_files(new: &NewDirectory<'_>, disk: &Arc<dyn Disk>) -> Resul
     Ok(new.identity.write(&**disk)?)
 }
 
-fn swap(data_dir: &Path, staging: &Path, stamp: &str) -> Result<Option<PathBuf>, ToolError> {
+fn swap(data_dir: &Path, staging: &Path, stamp: &str) -> Result<Installation, ToolError> {
     let (current, new) = (data_dir.join(DIRECTORY_NAME), staging.join(DIRECTORY_NAME));
     let aside = data_dir.join(format!("{DIRECTORY_NAME}.before-{stamp}"));
     let failed = |error: io::Error| {
@@ -196,19 +254,18 @@ fn swap(data_dir: &Path, staging: &Path, stamp: &str) -> Result<Option<PathBuf>,
     };
     let replaced = current.exists();
     if replaced {
-        exchange(&new, &current).map_err(failed)?;
+        match renameat2(AT_FDCWD, &new, AT_FDCWD, &current, RenameFlags::RENAME_EXCHANGE) {
+            Err(Errno::EINVAL | Errno::ENOSYS | Errno::EOPNOTSUPP) => {
+                return Ok(Installation::Staged(staging.into()));
+            }
+            exchanged => exchanged.map_err(|errno| failed(errno.into()))?,
+        }
         std::fs::rename(&new, &aside).map_err(failed)?;
     } else {
         std::fs::rename(&new, &current).map_err(failed)?;
     }
     std::fs::File::open(data_dir).and_then(|directory| directory.sync_all()).map_err(failed)?;
-    Ok(replaced.then_some(aside))
-}
-
-/// Exchanges two directories atomically.
-fn exchange(one: &Path, other: &Path) -> io::Result<()> {
-    use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-    Ok(renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE)?)
+    Ok(Installation::Done(replaced.then_some(aside)))
 }
 
 /// Writes the file `myid` of a member durably, unless it exists.
