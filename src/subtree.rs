@@ -11,6 +11,7 @@ mod archive;
 mod author;
 mod check;
 mod existing;
+mod exposure;
 pub mod gains;
 mod inheritance;
 mod plan;
@@ -22,6 +23,7 @@ mod writes;
 
 pub use archive::{Archive, Entry, Original, Value};
 pub use author::is_masked;
+pub use exposure::exposure_warning;
 pub use plan::{Change, Existing, Plan};
 pub use writer::{Checked, Writer};
 

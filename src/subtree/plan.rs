@@ -6,6 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use super::archive::{Archive, Entry, Value};
 use super::author::{Author, is_masked};
 use super::existing::{has_other_type, has_replaced_directory, is_held, is_other_ttl_lock};
+use super::exposure::exposure_warning;
 use super::inheritance::AclInheritance;
 use super::read::{TreeReader, Znode};
 use super::review::{AccessReview, Placement};
@@ -219,6 +220,18 @@ impl<'a> Plan<'a> {
     /// Returns a warning if a rule admits readers that the archive's ACLs exclude.
     pub fn widening(&self) -> Option<String> {
         self.review.warning()
+    }
+
+    /// In a closed ensemble, returns the [warning](exposure_warning) for the znodes that get an ACL.
+    pub fn exposure(&self) -> Option<String> {
+        self.inheritance.as_ref()?;
+        exposure_warning(self.changes.iter().filter_map(|(path, change)| match change {
+            Change::Create(entry) | Change::Recreate(_, entry) => {
+                Some((path, self.acl_of_new(path, entry)))
+            }
+            Change::Update { acl, .. } => Some((path, &acl.as_ref()?.new[..])),
+            Change::Delete(_) => None,
+        }))
     }
 
     /// Lists who would gain access, and the rules that would be lost, unless the plan is forced.

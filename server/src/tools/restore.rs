@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use znodefs::connection::ConnectionArguments;
+use znodefs::subtree::exposure_warning;
 use znodefs_core::tree::DataTree;
 
 use super::backup::{UNDO_HELP, ensemble_of, load};
@@ -82,6 +83,10 @@ pub(crate) struct RestoreArguments {
     /// Show what --path or --displace would change, and change nothing
     #[arg(long, requires = "checked")]
     dry_run: bool,
+
+    /// DIR belongs to a closed ensemble. For `znode ensemble join`, which has no zoo.cfg yet
+    #[arg(long, hide = true, requires = "path")]
+    closed: bool,
 
     #[command(flatten)]
     connection: ConnectionArguments,
@@ -156,7 +161,7 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
         tree: &tree,
         imported_sessions: None,
     };
-    let replaced = state::install(&new)?;
+    let replaced = state::install(&new, displaced.as_ref().unwrap_or(&location))?;
     let data_dir = location.data_dir.display();
     match &displaced {
         Some(displaced) => {
@@ -174,6 +179,10 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
         TreeSize::of(&tree).znodes,
         info.zxid
     );
+    if arguments.closed || location.is_closed {
+        let znodes = tree.nodes().map(|node| (node.path(), &node.acl()[..]));
+        exposure_warning(znodes).iter().for_each(|warning| say!("{data_dir}: {warning}"));
+    }
     describe_replica(arguments, identity, &tree);
     Ok(())
 }

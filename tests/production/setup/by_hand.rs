@@ -125,3 +125,32 @@ fn embedded_data_moves_into_a_closed_ensemble() {
     machines.until("web2", "znode get /app/f | xargs | grep -x one");
     machines.sh("web1", "znode set --version 1 /app/f three").ok();
 }
+
+#[test]
+fn a_restore_warns_of_private_modes_that_no_rule_enforces() {
+    let Some(machines) = Machines::boot(&["zk1", "web1"]) else { return };
+    let embedded = "mkdir mnt; znode-mount -f --listen 127.0.0.1:2181 --embedded data mnt &
+        until mountpoint -q mnt; do sleep 0.1; done
+        mkdir mnt/app; echo x > mnt/app/open; (umask 077; echo x > mnt/app/secret); kill $!; wait
+        znoded backup data all; znoded restore all standalone";
+    assert!(!machines.sh("zk1", embedded).ok().contains("warning"));
+    let warning = "their modes admit only the owner: /app/secret (set a rule with 'znode access'";
+
+    let join = "znode ensemble init prod zk1; znode ensemble add prod web1
+        ssh zk1 cat all | cat prod/zk1.bundle - | ssh zk1 znode ensemble join --restore - -
+        ssh web1 znode ensemble join - < prod/web1.bundle";
+    let said = machines.sh("admin", join).ok();
+    assert!(said.contains(warning), "{said}");
+    for restore in ["--servers zk1:2281", "--path /app"] {
+        let said =
+            machines.sh("zk1", &format!("znode rm -r /app; znoded restore all {restore}")).ok();
+        assert!(said.contains(warning), "{said}");
+    }
+    assert_eq!(machines.sh("web1", "znode get /app/secret").ok(), "x\n");
+
+    let ruled =
+        "znode access /app --read writers; znode rm /app/secret; znoded restore all --path /app";
+    let said = machines.sh("zk1", ruled).ok();
+    assert!(said.contains("1 created") && !said.contains("every host"), "{said}");
+    machines.sh("web1", "znode get /app/secret").fails("not permitted");
+}

@@ -19,6 +19,8 @@ pub(crate) struct Location {
     pub log_dir: Option<PathBuf>,
     /// The replica's ID, if read from a configuration.
     pub replica_id: Option<u64>,
+    /// Whether it was read from a configuration with `ssl.roles`.
+    pub is_closed: bool,
 }
 
 impl Location {
@@ -52,6 +54,7 @@ impl Location {
             data_dir: data_dir.to_owned(),
             log_dir: None,
             replica_id: None,
+            is_closed: false,
         };
         match std::fs::metadata(path) {
             Ok(metadata) if !metadata.is_dir() => {
@@ -60,6 +63,7 @@ impl Location {
                     .map_err(|error| ToolError::Usage(error.to_string()))?
                     .config;
                 Ok(Location {
+                    is_closed: config.authentication.has_roles(),
                     data_dir: config.data_dir,
                     log_dir: config.data_log_dir,
                     replica_id: Some(u64::from(config.server_id.0)),

@@ -22,7 +22,7 @@ pub(super) struct Summary {
     created_locks: Vec<String>,
     deleted_locks: Vec<String>,
     kept_rules: Vec<String>,
-    widening: Option<String>,
+    access_warnings: [Option<String>; 2],
 }
 
 impl Summary {
@@ -35,7 +35,7 @@ impl Summary {
             kept_locks: [&plan.locks[..], &plan.occupied].concat(),
             created_locks: contents.possible_locks.iter().filter(is_created).cloned().collect(),
             kept_rules: plan.rules.clone(),
-            widening: plan.widening(),
+            access_warnings: [plan.widening(), plan.exposure()],
             ..Summary::default()
         };
         summary.kept_locks.sort();
@@ -59,7 +59,7 @@ impl Summary {
     }
 
     pub(super) fn print_warnings(&self) {
-        self.widening.iter().for_each(|warning| say!("{warning}"));
+        self.access_warnings.iter().flatten().for_each(|warning| say!("{warning}"));
         for (paths, what) in [
             (&self.kept_rules, "not deleted, since they have rules"),
             (&self.kept_locks, "left as they are, since they may be held locks"),

@@ -98,8 +98,10 @@ impl ImportCommand {
         }
         if let Err(refusal) = plan.check_access() {
             print_message(&format!("the import would be refused: {refusal}"));
-        } else if let Some(warning) = plan.widening() {
-            print_message(&format!("{top}: {warning}"));
+        } else {
+            for warning in [plan.widening(), plan.exposure()].into_iter().flatten() {
+                print_message(&format!("{top}: {warning}"));
+            }
         }
         if plan.masked > 0 {
             print_message(&format!(

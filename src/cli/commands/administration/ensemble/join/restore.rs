@@ -54,7 +54,7 @@ impl Restore {
         let beside = std::env::current_exe().map(|own| own.with_file_name("znoded"));
         let program = beside.ok().filter(|path| path.is_file()).unwrap_or("znoded".into());
         let output = Command::new(program)
-            .args(["restore", "--displace", "--ensemble-id", &self.ensemble_id])
+            .args(["restore", "--displace", "--closed", "--ensemble-id", &self.ensemble_id])
             .args(["--id", &self.server_id.to_string()])
             .args(options)
             .arg("--")

@@ -1,0 +1,37 @@
+//! Finds znodes whose modes promise more privacy than their ACLs give. A mount without an identity
+//! enforces mode 600 itself, so in a closed ensemble every host can read such a file. No I/O.
+
+use crate::wire::role::rule;
+use crate::{Acl, Permissions, escape, metadata};
+
+/// The greatest number of paths in the warning.
+const NAMED_MAX: usize = 10;
+
+/// Returns a warning if some of these znodes, each with its ACL in a closed ensemble, have a mode
+/// for their owner alone, although every host can read them.
+pub fn exposure_warning<'a, P: AsRef<str>>(
+    znodes: impl IntoIterator<Item = (P, &'a [Acl])>,
+) -> Option<String> {
+    let mut exposed = znodes.into_iter().filter(|(_, acl)| is_exposed(acl));
+    let named = exposed.by_ref().take(NAMED_MAX).map(|(path, _)| path.as_ref().to_owned());
+    let named = Vec::from_iter(named).join(", ");
+    let others = match exposed.count() {
+        0 => String::new(),
+        count => format!(", and {count} more"),
+    };
+    (!named.is_empty()).then(|| {
+        format!(
+            "warning: every host can read these, although their modes admit only the owner: \
+             {}{others} (set a rule with 'znode access' before other hosts connect)",
+            escape::whole(&named)
+        )
+    })
+}
+
+fn is_exposed(acl: &[Acl]) -> bool {
+    let admits_all =
+        |entry: &Acl| entry.scheme == "world" && entry.permissions.0 & Permissions::READ.0 != 0;
+    acl.iter().any(admits_all)
+        && !rule::is_ruled(acl)
+        && metadata::mode(acl).is_some_and(|mode| mode & 0o077 == 0)
+}
