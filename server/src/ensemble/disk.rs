@@ -64,6 +64,8 @@ pub(super) struct MemberDisk {
     joined: Option<StorageBackend>,
     identity: Option<SharedIdentity>,
     committed: Option<Arc<Mutex<CommittedFile>>>,
+    /// What the previous process knew to be committed. Zab learns it only if the tree is needed early.
+    committed_before: CommittedPosition,
     pending: VecDeque<(DiskTicket, PendingWork)>,
     /// The number of syncs at the last look.
     syncs_seen: u64,
@@ -95,6 +97,7 @@ impl MemberDisk {
             joined: None,
             identity: None,
             committed: None,
+            committed_before: storage.committed(),
             pending: VecDeque::new(),
             syncs_seen: 0,
             runtime: Handle::try_current().ok(),
@@ -329,10 +332,16 @@ impl MemberDisk {
         self.pending.push_back((ticket, PendingWork::Truncate));
     }
 
+    /// Returns a committed transaction of before the start that a truncation at `zxid` would remove.
+    pub(crate) fn committed_after(&self, zxid: Zxid) -> Option<Zxid> {
+        self.committed_before.is_missing_after(zxid).then_some(self.committed_before.zxid)
+    }
+
     /// Clears the log after installing a snapshot at `base`.
     pub(crate) fn reset(&mut self, ticket: DiskTicket, generation: u64, base: Zxid) {
         let Some(log) = self.log() else { return };
         log.reset(generation, base);
+        self.committed_before = CommittedPosition::default();
         self.pending.push_back((ticket, PendingWork::Install));
     }
 

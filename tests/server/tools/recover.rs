@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use znodefs_tests::binaries::source_directory;
+use znodefs_tests::ensemble::SERVICE_LIMIT;
 use znodefs_tests::{Directory, Ensemble, Shell, WireClient, binary};
 
 use crate::damage::znoded;
@@ -137,4 +139,46 @@ fn truncating_a_members_log_requires_an_option() {
     ensemble.start_member(follower);
     ensemble.wait_until_serving(follower);
     crate::damage::assert_values(&ensemble.address(follower), 0..crate::damage::VALUES);
+}
+
+#[test]
+fn a_replica_that_an_old_majority_outvotes_names_the_way_out() {
+    let mut ensemble = Ensemble::start_with(3, 0, SETTINGS);
+    WireClient::connect(&ensemble.address(3)).create("/early", None);
+    ensemble.ids().into_iter().for_each(|id| ensemble.stop(id));
+    let shell = Shell::new(ensemble.data_directory(1).parent().unwrap());
+    shell.sh("for n in 1 2; do cp -a $n $n.old; done").ok();
+    ensemble.start_all();
+    WireClient::connect(&ensemble.address(3)).create("/late", None);
+    [3, 1, 2].into_iter().for_each(|id| ensemble.stop(id));
+
+    shell.sh("for n in 1 2; do rm -r $n; mv $n.old $n; done").ok();
+    // A leader with an epoch that the third has already promised could not lead it.
+    for _ in 0..3 {
+        [1, 2].into_iter().for_each(|id| ensemble.start_member(id));
+        [1, 2].into_iter().for_each(|id| ensemble.wait_until_serving(id));
+        [1, 2].into_iter().for_each(|id| ensemble.kill(id));
+    }
+    [1, 2].into_iter().for_each(|id| ensemble.start_member(id));
+    [1, 2].into_iter().for_each(|id| ensemble.wait_until_serving(id));
+    // Its service is restarted after each failure.
+    for _ in 0..2 {
+        ensemble.start_member(3);
+        assert!(ensemble.process(3).wait(SERVICE_LIMIT).is_some_and(|status| !status.success()));
+    }
+    let log = ensemble.log_text(3);
+    assert!(log.contains("the other replicas have lost committed transactions"), "{log}");
+    let section = log.split("see '").last().unwrap().split("' in docs/backup.md").next().unwrap();
+    let page = std::fs::read_to_string(source_directory().join("docs/backup.md")).unwrap();
+    assert!(page.contains(&format!("# {section}\n")), "{section}");
+
+    lose_all_but(&mut ensemble, 3);
+    let (data, backup) =
+        (ensemble.data_directory(3), ensemble.data_directory(3).with_extension("backup"));
+    let id = ensemble_id(&znoded(["recover".as_ref(), "--yes".as_ref(), data.as_os_str()]).ok());
+    znoded(["backup".as_ref(), data.as_os_str(), backup.as_os_str()]).ok();
+    for other in [1, 2] {
+        restore_member(&backup, &ensemble.data_directory(other), other, Some(&id));
+    }
+    serve_again(&mut ensemble, "/late");
 }

@@ -42,10 +42,7 @@ impl Driver {
             Effect::Configure(quorum) => self.configure(&quorum)?,
 
             Effect::AppendTxns { ticket, entries } => self.disk.append(ticket, &entries),
-            Effect::TruncateLog { ticket, zxid } => {
-                info!(%zxid, "truncating the log: later transactions were never committed");
-                self.disk.truncate(ticket, zxid);
-            }
+            Effect::TruncateLog { ticket, zxid } => self.truncate_log(ticket, zxid)?,
             Effect::InstallSnapshot { ticket, connection, zxid } => {
                 self.install_snapshot(ticket, connection, zxid)?;
             }
@@ -86,7 +83,7 @@ impl Driver {
             }
             Effect::SyncDone { token } => self.replica.sync_done(token, effects),
             Effect::Retired => self.retired = true,
-            Effect::Halt { reason } => return Err(FatalError::Diverged(reason)),
+            Effect::Halt { reason } => return Err(outvoted(&reason)),
         }
         Ok(())
     }
@@ -100,6 +97,19 @@ impl Driver {
             // Notifications may be lost; the protocol resends them.
             self.io.notify(*peer, &payload);
         }
+        Ok(())
+    }
+
+    /// Refuses like Zab, so that the restart after [`Effect::Halt`] does not drop what it has saved.
+    fn truncate_log(&mut self, ticket: DiskTicket, zxid: Zxid) -> CoreResult {
+        if let Some(committed) = self.disk.committed_after(zxid) {
+            return Err(outvoted(&format!(
+                "the leader sent TRUNC to {zxid}, which contradicts the local log: last committed \
+                 {committed}"
+            )));
+        }
+        info!(%zxid, "truncating the log: later transactions were never committed");
+        self.disk.truncate(ticket, zxid);
         Ok(())
     }
 
@@ -283,6 +293,15 @@ impl Driver {
         }
         Ok(())
     }
+}
+
+/// Explains a leader that contradicts what this replica knows to be committed.
+fn outvoted(detail: &str) -> FatalError {
+    FatalError::Diverged(format!(
+        "the other replicas have lost committed transactions, for example by returning to old \
+         snapshots of their machines: {detail} (this replica keeps its data: see 'A majority with \
+         old data' in docs/backup.md)"
+    ))
 }
 
 fn describe(role: RoleKind) -> String {
