@@ -15,10 +15,11 @@ mod listening;
 mod peer_connection;
 pub(crate) mod quorum_port;
 mod resolver;
+mod sightings;
 
 use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -64,6 +65,12 @@ pub enum LinkEvent {
     /// Connecting failed; not repeated while the reason stays the same. `reason` lists each address
     /// with its error.
     NotReached { peer: ServerId, reason: String },
+}
+
+pub(crate) struct LinkState {
+    pub is_up: bool,
+    /// The address of each running process that claims the peer's ID.
+    pub processes: Vec<IpAddr>,
 }
 
 /// Receives link events. Called from the links' tasks, so it must not block.
@@ -212,10 +219,14 @@ impl LinkSet {
         }
     }
 
-    /// Returns a function that tells whether a peer has a link, from any thread.
-    pub(crate) fn link_check(&self) -> impl Fn(ServerId) -> bool + Send + use<> {
+    /// Returns a function that tells the state of the link to a peer, from any thread.
+    pub(crate) fn link_check(&self) -> impl Fn(ServerId) -> LinkState + Send + use<> {
         let shared = Arc::clone(&self.shared);
-        move |peer| shared.state.lock().peers.get(&peer).is_some_and(|peer| peer.link.is_some())
+        move |peer| {
+            let is_up =
+                shared.state.lock().peers.get(&peer).is_some_and(|peer| peer.link.is_some());
+            LinkState { is_up, processes: shared.endpoint.running(peer, is_up) }
+        }
     }
 
     /// Closes the link to a peer; reconnects immediately.

@@ -34,6 +34,8 @@ pub struct EnsembleStatus {
     pub servers: BTreeMap<String, ServerStatus>,
     /// Why the list of members could not be read although a server serves.
     pub unknown_members: Option<String>,
+    /// The number of members that vote; 0 if the members are unknown.
+    pub voters: usize,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -101,7 +103,10 @@ impl EnsembleStatus {
         if servers.values().any(|server| server.trouble.is_none()) {
             match connector.with_root_session(members::read).await {
                 Ok(members) if members.is_empty() => {}
-                Ok(members) => members::complete(connector, &members, servers).await,
+                Ok(members) => {
+                    ensemble.voters = members.iter().filter(|member| member.votes()).count();
+                    members::complete(connector, &members, servers).await;
+                }
                 Err(failure) => ensemble.unknown_members = Some(failure.message().to_string()),
             }
             mark_unreachable_leader(servers);

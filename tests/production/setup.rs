@@ -6,4 +6,6 @@ mod disaster;
 mod files;
 mod guide;
 mod machines;
+mod old_directory;
 mod running;
+mod status;

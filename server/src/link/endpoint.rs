@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -25,6 +25,7 @@ use znodefs::wire::role::revocation::Revocable;
 
 use super::handshake::{self, EnsembleId, HandshakeError, Hello, IncomingProtocol, ServerId};
 use super::peer_connection::SendQueue;
+use super::sightings::{Sighting, Sightings};
 use super::{LinkOptions, Resolver};
 use crate::security::tls::{QuorumTls, verify};
 
@@ -49,6 +50,7 @@ pub(super) struct Endpoint {
     pub(super) options: LinkOptions,
     ensemble_id: Mutex<Option<EnsembleId>>,
     warnings: Mutex<Limiter<String>>,
+    sightings: Mutex<Sightings>,
     started: Instant,
 }
 
@@ -83,6 +85,7 @@ impl Endpoint {
             options,
             ensemble_id: Mutex::new(ensemble_id),
             warnings: Mutex::new(Limiter::once_per_minute()),
+            sightings: Mutex::default(),
             started: Instant::now(),
         }
     }
@@ -110,6 +113,17 @@ impl Endpoint {
             Some(0) => tracing::warn!(%plane, "{warning}"),
             Some(suppressed) => tracing::warn!(%plane, suppressed, "{warning}"),
         }
+    }
+
+    fn note_sighting(&self, hello: &Hello, address: SocketAddr, is_admitted: bool) {
+        let address = address.ip().to_canonical();
+        let sighting = Sighting { instance: hello.instance, address, is_admitted };
+        self.sightings.lock().add(hello.own_id, sighting, self.started.elapsed());
+    }
+
+    /// See [`Sightings::running`].
+    pub(super) fn running(&self, peer: ServerId, is_linked: bool) -> Vec<IpAddr> {
+        self.sightings.lock().running(peer, is_linked, self.started.elapsed())
     }
 
     /// Looks up the hosts of addresses `HOST:PORT` in the background.
@@ -150,16 +164,19 @@ impl Endpoint {
         let hello = Hello { meant: Some(peer), ..self.hello() };
         let resolver = &self.options.resolver;
         let tls = self.options.tls.as_deref().filter(|tls| tls.dials);
-        let stream = match connect(resolver, address, tls, &hello).await {
+        let (stream, theirs) = match connect(resolver, address, tls, &hello).await {
             Err(HandshakeError::Tls(_)) if tls.is_some_and(QuorumTls::falls_back_to_plaintext) => {
                 connect(resolver, address, None, &hello).await
             }
             dialled => dialled,
         }?;
-        match self.role_defect(&stream) {
-            Some(reason) => Err(HandshakeError::Rejected(reason.into())),
-            None => Ok(stream),
+        if let Some(reason) = self.role_defect(&stream) {
+            return Err(HandshakeError::Rejected(reason.into()));
         }
+        if let Ok(address) = stream.tcp().peer_addr() {
+            self.note_sighting(&theirs, address, true);
+        }
+        Ok(stream)
     }
 
     /// Returns the reason for which `ssl.roles` rejects the peer's certificate, if any.
@@ -303,7 +320,7 @@ async fn connect(
     address: &str,
     tls: Option<&QuorumTls>,
     hello: &Hello,
-) -> Result<Transport, HandshakeError> {
+) -> Result<(Transport, Hello), HandshakeError> {
     let stream = connect_tcp(resolver, address).await?;
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_keepalive(true)?;
@@ -313,8 +330,8 @@ async fn connect(
             ClientConnection::new(Arc::clone(&tls.configs().client), server_name(address)?);
         stream.start_tls(session.map_err(io::Error::other)?.into()).await?;
     }
-    handshake::dial(&mut stream, hello).await?;
-    Ok(stream)
+    let theirs = handshake::dial(&mut stream, hello).await?;
+    Ok((stream, theirs))
 }
 
 /// Lets the peer read the reason before closing the connection.
@@ -389,9 +406,14 @@ async fn accept_peer<H: Host>(
 ) {
     let endpoint = host.endpoint();
     let members = host.members();
-    match with_timeout(endpoint.accept(stream, &members, |hello| host.rejection_reason(hello)))
-        .await
-    {
+    let reject_if = |hello: &Hello| {
+        let reason = host.rejection_reason(hello);
+        if members.contains_key(&hello.own_id) {
+            endpoint.note_sighting(hello, address, reason.is_none());
+        }
+        reason
+    };
+    match with_timeout(endpoint.accept(stream, &members, reject_if)).await {
         Ok((peer, stream)) => {
             established.store(true, Relaxed);
             Arc::clone(&host).run_accepted(peer, stream).await;

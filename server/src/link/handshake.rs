@@ -240,11 +240,11 @@ async fn receive<T: for<'de> Deserialize<'de>>(
     Ok(codec::decode(&payload)?)
 }
 
-/// Performs the handshake on an outgoing connection.
+/// Performs the handshake on an outgoing connection. Returns the peer's identity.
 pub(crate) async fn dial(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     own: &Hello,
-) -> Result<(), HandshakeError> {
+) -> Result<Hello, HandshakeError> {
     send(stream, own).await?;
     let theirs = match receive(stream).await? {
         HandshakeReply::Welcome(theirs) => theirs,
@@ -252,7 +252,7 @@ pub(crate) async fn dial(
     };
     match rejection_reason(own, &theirs) {
         Some(reason) => Err(HandshakeError::Rejected(reason)),
-        None => Ok(()),
+        None => Ok(theirs),
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -184,17 +184,15 @@ impl PortProbe {
         Err(reasons.join(", "))
     }
 
-    /// Returns whether a peer has an address other than loopback.
-    pub(crate) async fn is_remote(&self, peer: ServerId) -> bool {
+    /// Returns the addresses to which the hosts of a peer's line resolve.
+    pub(crate) async fn resolve(&self, peer: ServerId) -> Vec<IpAddr> {
+        let mut all = Vec::new();
         for address in self.0.addresses(peer) {
             let Ok((host, port)) = split(&address) else { continue };
             let found = self.0.endpoint.options.resolver.resolve(host, port).await;
-            let is_local = |one: &SocketAddr| one.ip().is_loopback() || one.ip().is_unspecified();
-            if !found.iter().flatten().all(is_local) {
-                return true;
-            }
+            all.extend(found.iter().flatten().map(|found| found.ip().to_canonical()));
         }
-        false
+        all
     }
 }
 

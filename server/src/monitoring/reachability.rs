@@ -1,7 +1,8 @@
 //! Checks that this replica could elect and follow each of the other voters. Only the leader's
 //! quorum port is in use, so a firewall before another one would go unnoticed until an election.
+//! So would a cloned machine, which can take the link of the member whose ID it has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use tokio::task::JoinSet;
 use tracing::{info, warn};
 use znodefs_core::zab::ServerId;
 
+use crate::link::LinkState;
 use crate::link::quorum_port::PortProbe;
 use crate::shared::SharedState;
 use crate::shared::status::Reachability;
@@ -25,25 +27,30 @@ const FAILURES_MIN: u32 = 3;
 pub(crate) async fn run(
     shared: Arc<SharedState>,
     probe: PortProbe,
-    is_linked: impl Fn(ServerId) -> bool,
+    link_to: impl Fn(ServerId) -> LinkState,
     loopback: Option<IpAddr>,
 ) {
     let mut failures = BTreeMap::new();
     loop {
         let mut probes = JoinSet::new();
-        for voter in other_voters(&shared) {
+        for (peer, votes) in other_members(&shared) {
             let probe = probe.clone();
-            probes.spawn(async move { (voter, probe.connect(voter).await) });
+            probes.spawn(async move {
+                let port = if votes { Some(probe.connect(peer).await) } else { None };
+                (peer, (port, probe.resolve(peer).await))
+            });
         }
+
         let mut found = Reachability::default();
         let before = std::mem::take(&mut failures);
-        for (voter, port) in BTreeMap::from_iter(probes.join_all().await) {
-            if let Some(own) = loopback
-                && probe.is_remote(voter).await
-            {
-                found.only_loopback = Some(own);
+        for (voter, (port, own_addresses)) in BTreeMap::from_iter(probes.join_all().await) {
+            let link = link_to(voter);
+            found.clones.extend(describe_clones(voter, &link, &own_addresses));
+            let Some(port) = port else { continue };
+            if own_addresses.iter().any(|ip| !ip.is_loopback() && !ip.is_unspecified()) {
+                found.only_loopback = loopback;
             }
-            let Some(reason) = describe(port, is_linked(voter)) else { continue };
+            let Some(reason) = describe(port, &link, &own_addresses) else { continue };
             let count = before.get(&voter).map_or(1, |count| count + 1);
             failures.insert(voter, count);
             // A replica that does not serve reports what it waits for.
@@ -51,7 +58,9 @@ pub(crate) async fn run(
                 found.unreachable.push(format!("voter {voter} {reason}"));
             }
         }
-        let interval = if failures.is_empty() { INTERVAL } else { INTERVAL_AFTER_FAILURE };
+
+        let is_well = failures.is_empty() && found.clones.is_empty();
+        let interval = if is_well { INTERVAL } else { INTERVAL_AFTER_FAILURE };
         let warning = found.warning();
         if std::mem::replace(&mut *shared.reachability.lock(), found).warning() != warning {
             match warning {
@@ -64,19 +73,42 @@ pub(crate) async fn run(
     }
 }
 
-fn other_voters(shared: &SharedState) -> Vec<ServerId> {
-    let voters = shared.database.members().into_iter().filter(|member| member.votes());
-    voters.map(|member| member.server_id).filter(|id| *id != shared.config.server_id).collect()
+/// Returns each other member, and whether it votes.
+fn other_members(shared: &SharedState) -> Vec<(ServerId, bool)> {
+    let members = shared.database.members().into_iter();
+    let others = members.filter(|member| member.server_id != shared.config.server_id);
+    others.map(|member| (member.server_id, member.votes())).collect()
+}
+
+/// Lists the addresses of a member's processes that are not those of its line.
+fn elsewhere(link: &LinkState, own_addresses: &[IpAddr]) -> Option<String> {
+    let foreign = link.processes.iter().filter(|address| !own_addresses.contains(address));
+    let foreign: BTreeSet<String> = foreign.map(IpAddr::to_string).collect();
+    (!foreign.is_empty()).then(|| Vec::from_iter(foreign).join(" and "))
+}
+
+fn describe_clones(member: ServerId, link: &LinkState, own_addresses: &[IpAddr]) -> Option<String> {
+    let first = link.processes.first().filter(|_| link.processes.len() > 1)?;
+    let place = elsewhere(link, own_addresses).unwrap_or_else(|| first.to_string());
+    Some(format!("two replicas have the ID {member}: stop the clone at {place}"))
 }
 
 /// Completes a sentence that begins with a voter, unless both of its ports work.
-fn describe(quorum_port: Result<(), String>, is_linked: bool) -> Option<String> {
-    Some(match (quorum_port, is_linked) {
-        (Ok(()), true) => return None,
-        (Ok(()), false) => "has no link on its election port".into(),
-        (Err(reason), true) => {
+fn describe(
+    quorum_port: Result<(), String>,
+    link: &LinkState,
+    own_addresses: &[IpAddr],
+) -> Option<String> {
+    Some(match (quorum_port, link.is_up, elsewhere(link, own_addresses)) {
+        (Ok(()), true, _) => return None,
+        (Ok(()), false, _) => "has no link on its election port".into(),
+        (Err(reason), true, None) => {
             format!("runs, but its quorum port is unreachable ({reason}): check the firewall")
         }
-        (Err(_), false) => "is unreachable from here".into(),
+        (Err(reason), true, Some(place)) => format!(
+            "connects from {place}, but its quorum port is unreachable ({reason}): if that \
+             machine is a clone, stop it"
+        ),
+        (Err(_), false, _) => "is unreachable from here".into(),
     })
 }

@@ -89,6 +89,8 @@ pub(crate) struct Reachability {
     pub only_loopback: Option<IpAddr>,
     /// A sentence for each voter with a port that it cannot reach.
     pub unreachable: Vec<String>,
+    /// A sentence for each member whose ID several processes use.
+    pub clones: Vec<String>,
 }
 
 impl Reachability {
@@ -100,7 +102,7 @@ impl Reachability {
                  quorumListenOnAllIPs=true"
             )
         });
-        let all = [loopback.as_slice(), &self.unreachable].concat();
+        let all = [loopback.as_slice(), &self.clones, &self.unreachable].concat();
         (!all.is_empty()).then(|| all.join("; "))
     }
 }

@@ -30,6 +30,17 @@ impl EnsembleStatus {
         (!is_alone).then(|| format!("cannot find the other members ({remedy}): {reason}"))
     }
 
+    /// Returns a warning if there are several servers, but no voter that the others can do without.
+    pub fn quorum_warning(&self) -> Option<&'static str> {
+        match self.voters {
+            1 if self.servers.len() > 1 => {
+                Some("only one server votes: stopping it ends all service")
+            }
+            2 => Some("only two servers vote: stopping either ends all service"),
+            _ => None,
+        }
+    }
+
     fn long_lag(&self, server: &ServerStatus) -> Option<String> {
         let earlier = self.servers.values().filter_map(|one| one.zxid_in("zk_zxid_minute_ago"));
         (server.zxid()? < earlier.max()?).then(|| "lags by more than a minute".into())
@@ -61,7 +72,7 @@ mod tests {
     #[test]
     fn warnings_are_derived_from_the_metrics() {
         let servers = [("a:1".into(), server("Zxid=0x9 zk_zxid_minute_ago=0x5"))].into();
-        let ensemble = EnsembleStatus { servers, unknown_members: None };
+        let ensemble = EnsembleStatus { servers, ..EnsembleStatus::default() };
         let full = "the tree has 81% of maxTreeBytes: see 'znode ls --sizes'";
         for (values, warning) in [
             ("Zxid=0x5", None),

@@ -66,15 +66,16 @@ Queries the servers of --servers and, if one of them is serving, all members lis
 Columns: address, ID, role, last transaction applied, transactions behind the leader, sessions,
 connections, version. A '-' means unknown. The number of sessions requires mntr in the server's
 4lw.commands.whitelist. A row ends with the server's warnings: about certificates, unreachable
-voters, its disk or deleted files, a tree above 80% of maxTreeBytes, a minute of lag or of queued
-requests, rejected clients, and frequent elections.
+voters, a second replica with a member's ID, its disk or deleted files, a tree above 80% of
+maxTreeBytes, a minute of lag or of queued requests, rejected clients, and frequent elections.
 
 With --json, prints one object. leader is an address or null. servers is a list of objects with
 address, id, role, zxid, lag, sessions, connections, version and trouble, the reason why the server
 is not serving, and with warning if there is one. Unknown values are null.
 
 Exit status: 0 if the ensemble has a leader or the server is standalone, with --all if every
-server is serving too, and with --strict if none has a warning either; 1 otherwise.")]
+server is serving too, and with --strict if none has a warning either; 1 otherwise. With only two
+voters, --strict can succeed, but says that neither may stop.")]
 pub struct StatusCommand {
     /// Print JSON
     #[arg(long)]
@@ -135,6 +136,9 @@ async fn status(connector: &Connector<'_>, options: &StatusCommand) -> Result<()
             return Err(Failure::failed(message));
         }
         print_message(&message);
+    }
+    if let Some(warning) = ensemble.quorum_warning().filter(|_| options.strict) {
+        print_message(&format!("warning: {warning} (see 'znode ensemble add --replica')"));
     }
     if options.all || options.strict {
         require_all(&ensemble)?;
@@ -261,7 +265,7 @@ mod tests {
         let down = ServerStatus { trouble: Some("\"refused\"".into()), ..ServerStatus::default() };
         let servers = [("a:1".to_string(), leader), ("b:1".to_string(), down)].into();
         assert_eq!(
-            json(&EnsembleStatus { servers, unknown_members: None }),
+            json(&EnsembleStatus { servers, ..EnsembleStatus::default() }),
             r#"{"leader":"a:1","servers":[{"address":"a:1","id":2,"role":"leader","zxid":"0x100000009","lag":0,"sessions":null,"connections":null,"trouble":null,"version":null},{"address":"b:1","id":null,"role":null,"zxid":null,"lag":null,"sessions":null,"connections":null,"trouble":"\"refused\"","version":null}]}"#
         );
         assert_eq!(json(&EnsembleStatus::default()), r#"{"leader":null,"servers":[]}"#);

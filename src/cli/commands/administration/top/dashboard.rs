@@ -296,7 +296,7 @@ mod tests {
         ]);
         let down = ServerStatus { trouble: Some("connection\nrefused\x1b".into()), ..server(&[]) };
         let servers = [("a:1".into(), leader), ("b:1".into(), down)].into();
-        EnsembleStatus { servers, unknown_members: None }
+        EnsembleStatus { servers, ..EnsembleStatus::default() }
     }
 
     fn screen(dashboard: &Dashboard) -> String {
