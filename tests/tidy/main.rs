@@ -4,6 +4,7 @@
 mod dependencies;
 mod layers;
 mod layout;
+mod monitoring;
 mod restarts;
 mod scripts;
 
