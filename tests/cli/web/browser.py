@@ -244,6 +244,21 @@ def locks(context):
     kazoo.delete(queue[0])
     expect(page.locator("tr")).to_contain_text(["State", "holds<b>bob"])
 
+    # A long name of a host, which also stands for a missing owner, leaves the path its line.
+    def with_long_host(route):
+        if route.request.post_data_json["call"] != "locks":
+            return route.continue_()
+        claims = route.fetch().json() or []
+        long = {"path": "/jobs/nightly-backup", "owner": None, "host": "web-17.rack-4.eu-central-1.prod.corp.test"}
+        return route.fulfill(json=[claim | long for claim in claims])
+
+    page.set_viewport_size({"width": 1100, "height": 800})
+    page.route("**/api", with_long_host)
+    path = page.locator("td a bdi", has_text="/jobs/nightly-backup")
+    assert path.evaluate("element => element.getClientRects().length") == 1
+    assert page.locator(".scroll").evaluate("table => table.scrollWidth <= table.clientWidth")
+    page.unroute_all(behavior="ignoreErrors")
+
 
 def mounts(context: BrowserContext) -> None:
     kazoo, page = client(), tab(context, "#/mounts")

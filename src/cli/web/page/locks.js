@@ -8,7 +8,7 @@ import { badge, card, count, empty, h, link, table, text, time, update } from ".
 const KINDS = "This page knows flock, fcntl, lock directories and lock files of mounts; znode lock and znode elect; " +
   "the locks of kazoo; and the locks, leader elections and semaphores of Curator. Other locks are not shown.";
 
-const HEADINGS = ["Lock", "Kind", "State", "Owner", "Mode", "Since", "Session", "Host"];
+const HEADINGS = ["Lock", "Kind", "State", "Owner", "Mode", "Since", "Session"];
 
 /** Returns a row for each claim; the first names the lock. @param {Claim[]} claims The claims of one lock. */
 function rows(claims) {
@@ -16,8 +16,9 @@ function rows(claims) {
   return claims.map(({ path, kind, state, owner, mode, since, session, host }, index) => {
     const lock = index ? ["", ""] : [link(path), badge(kind)];
     const shown = state === "holds" ? badge("holds", "good") : badge(`waits #${++place}`, "warn");
-    const client = [text(session, "code"), text(host ?? "–")];
-    return [...lock, shown, text(owner ?? host ?? "unknown"), mode, time(since), ...client];
+    const who = h("span", {}, text(owner ?? host ?? "unknown"));
+    if (owner && host) who.append(h("span", "note", " on ", text(host)));
+    return [...lock, shown, who, mode, time(since), text(session, "code")];
   });
 }
 
