@@ -4,11 +4,11 @@
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
-use znodefs::ErrorCode;
 use znodefs::client::Error;
 use znodefs::connection::SettingError;
 use znodefs::subtree::has_role;
 use znodefs::tls::ClientTls;
+use znodefs::{ErrorCode, OpCode};
 
 use super::output::{printable, shell_word};
 
@@ -51,6 +51,12 @@ impl Failure {
     /// Returns the failure to open a session.
     pub fn connecting(error: Error) -> Failure {
         let hint = match &error {
+            Error::NoServer { attempts, .. }
+                if attempts.iter().any(|(_, reason)| reason.ends_with("closed the connection")) =>
+            {
+                " (a server runs there, but may have reached maxClientCnxns, maxCnxns or \
+                 maxSessionsPerAddress: see its log)"
+            }
             // These reasons contain the fix.
             Error::NoServer { attempts, .. }
                 if attempts.iter().all(|(_, reason)| {
@@ -75,7 +81,7 @@ impl Failure {
         hint: impl FnOnce(ErrorCode) -> Option<String>,
     ) -> Failure {
         let Some(code) = error.code() else { return Failure::Failed(error.to_string()) };
-        match hint(code).or_else(|| general_hint(code)) {
+        match hint(code).or_else(|| limit_hint(&error)).or_else(|| general_hint(code)) {
             Some(hint) => Failure::Failed(format!("{path}: {code} ({hint})")),
             None => Failure::Failed(format!("{path}: {code}")),
         }
@@ -135,6 +141,23 @@ pub fn no_node_hint(path: &str, code: ErrorCode) -> Option<String> {
         .then(|| format!("use 'znode create {}' to create it", shell_word(path)))
 }
 
+/// Names the limit behind `QuotaExceeded`, where the request shows that it is no quota.
+fn limit_hint(error: &Error) -> Option<String> {
+    use OpCode::{AddWatch, Exists, GetChildren, GetChildren2, GetData, SetWatches, SetWatches2};
+    let Error::Service { code: ErrorCode::QuotaExceeded, operation, .. } = error else {
+        return None;
+    };
+    let sets_watch = matches!(
+        operation,
+        AddWatch | Exists | GetChildren | GetChildren2 | GetData | SetWatches | SetWatches2
+    );
+    sets_watch.then(|| {
+        "the clients at this address have too many watches: end some, or raise the servers' \
+         maxWatchesPerAddress"
+            .into()
+    })
+}
+
 /// Returns how to fix errors that have the same cause in every command.
 fn general_hint(code: ErrorCode) -> Option<String> {
     let hint = match code {
@@ -149,12 +172,16 @@ fn general_hint(code: ErrorCode) -> Option<String> {
              sasl:USER:PASSWORD"
         }
         ErrorCode::InvalidAcl => {
-            "expected SCHEME:ID:PERMISSIONS; the scheme 'auth' requires --credentials or --auth"
+            "the servers accept at most 1000 entries, with schemes and IDs that they know; the \
+             scheme 'auth' requires --credentials or --auth"
         }
         ErrorCode::SystemError => "the server's disk may be full: see 'znode ensemble status'",
         ErrorCode::NotReadOnly => "the server has no quorum; try again later",
         ErrorCode::QuotaExceeded => {
             "see 'znode quota'; if the tree has reached maxTreeBytes, see 'znode ls --sizes'"
+        }
+        ErrorCode::ThrottledOp => {
+            "the server is overloaded, or the reply would exceed its jute.maxbuffer"
         }
         _ => return None,
     };

@@ -43,7 +43,7 @@ pub enum Error {
     /// The server rejected a credential and ended the session.
     #[error(
         "authentication failed: the server rejected the credential or does not support the scheme \
-         '{scheme}'"
+         '{scheme}' (znoded also limits a connection to 32 identities of 1 KiB)"
     )]
     AuthFailed { scheme: String },
     /// The client was closed.
@@ -64,7 +64,9 @@ pub enum Error {
     },
     /// The reply exceeds the client's limit.
     #[error(
-        "{}: reply too large: {length} bytes, client limit {limit}", operation_at(*.operation, path)
+        "{}: reply too large: {length} bytes, client limit {limit} (set JUTE_MAXBUFFER to at least \
+         {length})",
+        operation_at(*.operation, path)
     )]
     ReplyTooLarge { operation: OpCode, path: String, length: usize, limit: usize },
     /// The path is not a valid znode path.

@@ -180,7 +180,8 @@ impl ClientTls {
             Some(_) => errors::describe_to_client(error).unwrap_or_else(|| error.to_string()),
             None if is_closed(error) => {
                 "the server closed the connection during the TLS handshake: use its \
-                 secureClientPort, or connect without tls-ca"
+                 secureClientPort, or connect without tls-ca; or it has reached maxClientCnxns or \
+                 maxCnxns"
                     .into()
             }
             None => error.to_string(),

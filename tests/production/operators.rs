@@ -1,6 +1,7 @@
 //! An operator's questions get true answers.
 
 mod clients;
+mod limits;
 mod locks;
 mod messages;
 mod warnings;

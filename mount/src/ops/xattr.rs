@@ -17,8 +17,8 @@ use crate::metadata::{Metadata, XATTRS_LENGTH_MAX};
 
 /// The explanation for the log if the servers reject a well-formed ACL.
 const UNKNOWN_TO_SERVERS: &str = "rejected by the servers: unknown scheme, invalid ID (digest \
-                                  expects USER:HASH, see `znode acl --help`), or auth without \
-                                  credentials";
+                                  expects USER:HASH, see `znode acl --help`), auth without \
+                                  credentials, or more than 1000 entries";
 
 /// The prefix of the extended attributes that show a znode's stat and ACL.
 const PREFIX: &str = "user.znode.";

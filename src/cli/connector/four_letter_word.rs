@@ -17,7 +17,15 @@ pub async fn four_letter_word(
 ) -> io::Result<String> {
     let server: ConnectString = address.parse().map_err(io::Error::other)?;
     let (host, port) = &server.servers[0];
-    let ask = |tls| client::four_letter_word_within(TIMEOUT, (host, *port), word, tls);
+    let ask = async |tls| match client::four_letter_word_within(TIMEOUT, (host, *port), word, tls)
+        .await
+    {
+        Ok(answer) if !answer.is_empty() => Ok(answer),
+        Err(error) if error.kind() != io::ErrorKind::ConnectionReset => Err(error),
+        _ => Err(io::Error::other(
+            "the server closed the connection: it may have reached maxClientCnxns or maxCnxns",
+        )),
+    };
     match ask(tls).await {
         Err(error) if tls.is_some() && error.kind() != io::ErrorKind::TimedOut => {
             ask(None).await.map_err(|_| error)

@@ -627,6 +627,7 @@ fn an_oversized_reply_fails_only_its_request() {
         client.session.receive(&mut input, client.now, &mut client.recorder).unwrap();
     }
     assert!(client.error(large).to_string().contains("client limit 1000"));
+    assert!(client.error(large).to_string().contains("JUTE_MAXBUFFER"));
     assert!(client.recorder.results[&next].is_ok());
 }
 
