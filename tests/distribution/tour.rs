@@ -1,5 +1,5 @@
-//! Runs the tour and the README's session with two mounts as they are printed, in two shells on a
-//! `znode demo` outside the source tree. The tour also runs on two hosts in production.
+//! Runs the tour and the README's sessions with two mounts as they are printed, in two shells on
+//! a `znode demo` outside the source tree. The tour also runs on two hosts in production.
 //!
 //! `a$ ` and `b$ ` precede the commands of each shell, and other lines are the output of both. A
 //! command that ends with `# waits` must run until a command of the other shell lets it end.
@@ -164,15 +164,28 @@ fn the_tour_works_as_printed() {
     place.stop(demo);
 }
 
-#[test]
-fn the_readme_shows_a_watcher_and_a_lock_as_they_work() {
-    let page = read("README.md");
-    let steps = steps(&page);
-    assert_eq!(steps.iter().filter(|step| step.command.ends_with("# waits")).count(), 2);
+/// Follows the steps of a page on a demo of its own.
+fn follow_on_a_new_demo(steps: &[Step]) {
     let place = Place::new();
     let demo = place.start();
-    follow(&place, &steps);
+    follow(&place, steps);
     place.stop(demo);
+}
+
+#[test]
+fn the_recording_shows_a_watcher_and_a_lock_as_they_work() {
+    let page = read("scripts/pictures/demo.md");
+    let steps = steps(&page);
+    assert_eq!(steps.iter().filter(|step| step.command.ends_with("# waits")).count(), 2);
+    follow_on_a_new_demo(&steps);
+}
+
+#[test]
+fn the_readme_shows_a_write_after_a_replica_was_killed() {
+    let page = read("README.md");
+    let steps = steps(&page);
+    assert!(steps.iter().any(|step| step.command.starts_with("kill -9")));
+    follow_on_a_new_demo(&steps);
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn the_guides_lock_keeps_a_counter_exact(server: &mut dyn Server) {
             ( cd $mount; sync -d .; for i in 1 2 3; do $shell -c "$script"; done ) & done; done; wait"#;
         shell.sh(both).ok();
         let expected = format!("{}\ncounter\nzookeeper\n", 6 * shells().len());
-        assert_eq!(world.sh("sync -d .; cat counter; ls").ok(), expected);
+        assert_eq!(world.sh("sync -d .; cat counter; rm -f counter.lock; ls").ok(), expected);
     }
 }
 
@@ -78,7 +78,7 @@ fn the_command_of_a_killed_script_overwrites_no_later_value(server: &mut dyn Ser
             let next = format!("sync -d .; {}", with_command(&script, "echo next | tee value"));
             let mut second = Background::start(&there, &next);
             match script.contains("flock") {
-                true => assert_eq!(there.sh("sync -d . && flock -n -E 75 counter true").code, 75),
+                true => assert_eq!(there.sh("flock -n -E 75 counter.lock true").code, 75),
                 false => second.wait_for("next"),
             }
             drop(running);
@@ -94,34 +94,23 @@ fn the_command_of_a_killed_script_overwrites_no_later_value(server: &mut dyn Ser
 }
 
 #[test]
-fn the_first_lock_of_the_readme_excludes_another_host() {
-    let script = &script_starting("README.md", "mkdir ");
+fn the_short_locks_exclude_another_host_and_end_with_their_script() {
     let server = Znoded::start();
-    let holder = server.mount(&[]);
-    holder.sh("mkdir -p mnt/app mnt/run && setfattr -n user.znode.locks -v 1 mnt/run").ok();
-    holder.sh(script).ok();
-    holder.sh("mkdir mnt/run/job").ok();
-    let other = server.mount(&[]);
-    other.sh(script).fails(" exists");
-    assert_eq!(other.sh("cat mnt/app/journal").ok().lines().count(), 1);
-}
+    let [here, there] = [server.mount(&[]), server.mount(&[])];
+    for (page, directory) in [("README.md", "mnt/app"), ("docs/locks.md", "/mnt/zk/shared")] {
+        let script = script_starting(page, "mkdir ").replace(directory, ".");
+        let running = |job| script.replace("run-backup", job);
 
-#[test]
-fn the_guides_lock_in_an_area_excludes_another_host_and_ends_with_its_script() {
-    let script = script_starting("docs/locks.md", "L=/mnt/zk/run").replace("/mnt/zk", ".");
-    let running = |job| script.replace("run-backup", job);
-    let server = Znoded::start();
-    let here = server.mount(&[]);
-    here.sh("mkdir run && setfattr -n user.znode.locks -v 1 run").ok();
-    let there = server.mount(&[]);
+        let mut holder = Background::start(&here, &running("sh -c 'echo in; exec sleep 1000'"));
+        holder.wait_for("in");
+        there.sh(&running("true")).fails(" exists");
 
-    let mut holder = Background::start(&here, &running("echo in; exec sleep 1000"));
-    holder.wait_for("in");
-    there.sh(&running("true")).fails(" exists");
-
-    holder.process().signal(Signal::SIGKILL);
-    there.sh("sync -d .; while [ -e run/backup ]; do sleep 0.05; done").ok();
-    assert_eq!(there.sh(&(running("echo next") + "ls run")).ok(), "next\n");
+        holder.process().signal(Signal::SIGKILL);
+        let released = "sync -d .; while [ -e backup.running ]; do sleep 0.05; done";
+        there.sh(released).ok();
+        assert_eq!(there.sh(&running("echo next")).ok(), "next\n");
+        here.sh(released).ok();
+    }
 }
 
 /// Subshells share `$$`, and the script outlives them.
@@ -146,14 +135,13 @@ fn the_printed_locks_are_released_and_report_a_failed_command() {
 fn the_cron_recipe_runs_once_in_each_period() {
     let server = Znoded::configured("extendedTypesEnabled=true\n", "");
     let hosts = [server.mount(&[]), server.mount(&[])];
-    hosts[0].sh("mkdir cron").ok();
-    let script = script_starting("docs/locks.md", "mkdir /mnt/zk/cron");
-    let line = script.trim_end();
-    let [one, other] = hosts.each_ref().map(|it| line.replace("/mnt/zk", &it.to_string_lossy()));
+    let script = script_starting("docs/locks.md", "J=").replace("run-report", "echo running");
+    let [one, other] =
+        hosts.each_ref().map(|host| script.replace("/mnt/zk/shared", &host.to_string_lossy()));
     for day in 1..=8 {
         let clock = format!("date() {{ command date -d 2030-01-0{day} \"$@\"; }}");
-        let ran = hosts[0].sh(&format!("{clock}; {one} & {other} & wait; flock cron/lock true"));
-        assert_eq!(ran.stdout, "running\n", "day {day}");
+        let ran = hosts[0].sh(&format!("{clock}; ({one}) & ({other}) & wait"));
+        assert_eq!(ran.output(), "running\n", "day {day}");
     }
 }
 

@@ -48,7 +48,7 @@ fn the_reload_loop_reads_at_its_start_and_after_each_change() {
     let world = World::new(Backend::Znoded);
     world.sh("mkdir app; echo first > app/config").ok();
     let there = world.mount_again(&[]);
-    let script = shell_scripts("docs/events.md").remove(0).replace("/mnt/zk", ".");
+    let script = shell_scripts("docs/events.md").remove(0).replace("/mnt/zk/shared", ".");
     let watcher = Background::start(&there, &script);
     watcher.wait_for("first");
 
