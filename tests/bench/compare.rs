@@ -2,9 +2,9 @@
 //! and with one load generator: `scripts/bench compare`.
 //!
 //! Every server waits for its disk, and the virtual machines are warmed up. `workload.rs` is the
-//! load generator, `idle_server.rs` measures its limit, `measurements.rs` and `failures.rs` use it,
-//! `bare_syncs.rs` measures the disk alone, `results.rs` collects the values, `plots.rs` draws
-//! them.
+//! load generator, `idle_server.rs` measures its limit, `measurements.rs`, `shapes.rs` and
+//! `failures.rs` use it, `bare_syncs.rs` measures the disk alone, `results.rs` collects the values,
+//! `plots.rs` draws them.
 
 pub mod bare_syncs;
 mod failures;
@@ -13,6 +13,7 @@ mod machine;
 mod measurements;
 mod plots;
 mod results;
+mod shapes;
 mod system;
 mod workload;
 
@@ -76,6 +77,10 @@ const SHORT: Settings = Settings {
 
 struct Arguments {
     settings: Settings,
+    /// The settings for the table of shapes, if it is wanted.
+    shapes: Option<Settings>,
+    /// Whether the main table, or a part of it, is wanted.
+    has_main_table: bool,
     /// Other builds of `znoded`.
     beside: Vec<PathBuf>,
     /// The class path of each version of ZooKeeper.
@@ -88,6 +93,7 @@ fn arguments() -> Result<Arguments> {
     let mut settings = Settings { reads: vec![0, 50, 90, 100], ..SHORT };
     let (mut jars, mut update_docs) = (Vec::new(), false);
     let (mut beside, mut only) = (Vec::new(), None);
+    let (mut znodes, mut duration, mut only_shapes) = (None, None, false);
     let mut given = std::env::args().skip(2);
     while let Some(argument) = given.next() {
         let mut value = || given.next().with_context(|| format!("{argument} requires a value"));
@@ -102,7 +108,7 @@ fn arguments() -> Result<Arguments> {
                 }
             }
             "--rounds" => settings.rounds = value()?.parse().context("--rounds")?,
-            "--znodes" => settings.znodes = value()?.parse().context("--znodes")?,
+            "--znodes" => znodes = Some(value()?.parse().context("--znodes")?),
             "--sessions" => settings.sessions = value()?.parse().context("--sessions")?,
             "--sync-delay" => {
                 settings.sync_delay_ms =
@@ -111,19 +117,18 @@ fn arguments() -> Result<Arguments> {
             "--snap-count" => settings.snap_count = value()?.parse().context("--snap-count")?,
             "--seconds" => {
                 let seconds: NonZeroU64 = value()?.parse().context("--seconds")?;
-                settings.duration = Duration::from_secs(seconds.get());
+                duration = Some(Duration::from_secs(seconds.get()));
             }
             "--reads" => {
                 let reads: Result<_, _> = value()?.split(',').map(str::parse).collect();
                 settings.reads = reads.context("--reads takes percentages, such as 0,100")?;
             }
-            "--only" => {
-                only = Some(match value()?.as_str() {
-                    "throughput" => Measurement::Throughput,
-                    "writers" => Measurement::Writers,
-                    other => bail!("--only {other}: expected throughput or writers"),
-                })
-            }
+            "--only" => match value()?.as_str() {
+                "throughput" => only = Some(Measurement::Throughput),
+                "writers" => only = Some(Measurement::Writers),
+                "shapes" => only_shapes = true,
+                other => bail!("--only {other}: expected throughput, writers or shapes"),
+            },
             "--heavy" => settings.load = Load::HEAVY,
             "--beside" => beside.push(value()?.into()),
             "--zookeeper-3.8" => jars.push(DEBIAN_JARS.to_string()),
@@ -135,29 +140,73 @@ fn arguments() -> Result<Arguments> {
     }
     if update_docs && (settings.sync_delay_ms > 0 || only.is_some()) {
         bail!(
-            "--update-docs writes whole tables without a delay: leave out --sync-delay and --only"
+            "--update-docs writes whole tables without a delay: leave out --sync-delay, and any --only but shapes"
         );
     }
-    Ok(Arguments { settings, beside, jars, only, update_docs })
+
+    let with_defaults = |default_znodes, default_duration| Settings {
+        znodes: znodes.unwrap_or(default_znodes),
+        duration: duration.unwrap_or(default_duration),
+        ..settings.clone()
+    };
+    let has_shapes = only_shapes || (only.is_none() && !settings.has_tls);
+    Ok(Arguments {
+        settings: with_defaults(settings.znodes, settings.duration),
+        shapes: has_shapes.then(|| with_defaults(shapes::ZNODES, shapes::DURATION)),
+        has_main_table: !only_shapes || only.is_some(),
+        beside,
+        jars,
+        only,
+        update_docs,
+    })
 }
 
 pub fn run() -> Result<()> {
-    let Arguments { settings, beside, jars, only, update_docs } = arguments()?;
+    let arguments = arguments()?;
     let runtime = Runtime::new()?;
+    let Settings { sync_delay_ms, .. } = arguments.settings;
+    let disks = (sync_delay_ms > 0).then(SlowDisks::build);
+    if let Some(disks) = &disks {
+        disks.slow_down_all(Duration::from_millis(sync_delay_ms));
+    }
+
+    if arguments.has_main_table {
+        measure_main_table(&runtime, &arguments, disks.as_ref())?;
+    }
+    // On new servers, since the failures leave cold virtual machines.
+    if let Some(settings) = &arguments.shapes {
+        let mut systems = start_systems(&runtime, &arguments, settings, disks.as_ref())?;
+        let results = shapes::measure(&runtime, settings, &mut systems)?;
+        results.report_shapes(settings, arguments.update_docs)?;
+    }
+    Ok(())
+}
+
+/// Starts the systems, and warms them up.
+fn start_systems(
+    runtime: &Runtime,
+    Arguments { beside, jars, .. }: &Arguments,
+    settings: &Settings,
+    disks: Option<&SlowDisks>,
+) -> Result<Vec<System>> {
+    let tls = settings.has_tls.then(Certificates::create).transpose()?.map(Rc::new);
+    let mut systems = System::start_all(beside.clone(), jars.clone(), settings, tls, disks);
+    systems.iter_mut().try_for_each(|system| measurements::warm_up(runtime, system))?;
+    Ok(systems)
+}
+
+fn measure_main_table(
+    runtime: &Runtime,
+    arguments: &Arguments,
+    disks: Option<&SlowDisks>,
+) -> Result<()> {
+    let &Arguments { ref settings, only, update_docs, .. } = arguments;
     let mut results = Results::default();
     if only.is_none() {
-        idle_server::measure(&runtime, &settings, &mut results)?;
+        idle_server::measure(runtime, settings, &mut results)?;
     }
-    let tls = settings.has_tls.then(Certificates::create).transpose()?.map(Rc::new);
-    let disks = (settings.sync_delay_ms > 0).then(SlowDisks::build);
-    if let Some(disks) = &disks {
-        disks.slow_down_all(Duration::from_millis(settings.sync_delay_ms));
-    }
-    let mut systems = System::start_all(beside, jars, &settings, tls, disks.as_ref());
-    for system in &mut systems {
-        results.add_system(system);
-        measurements::warm_up(&runtime, system)?;
-    }
+    let mut systems = start_systems(runtime, arguments, settings, disks)?;
+    systems.iter().for_each(|system| results.add_system(system));
     let wanted = only.map_or(Measurement::ALL.to_vec(), |only| vec![only]);
     let mut random = fastrand::Rng::with_seed(0);
     let mut run_round = |name: &str, systems: &mut [System], results: &mut Results| {
@@ -165,7 +214,7 @@ pub fn run() -> Result<()> {
         for measurement in &wanted {
             for system in shuffled(systems, &mut random) {
                 eprintln!("{name}: {measurement:?}, {}", system.name);
-                measurement.run(&runtime, &settings, system, results)?;
+                measurement.run(runtime, settings, system, results)?;
             }
         }
         anyhow::Ok(())
@@ -187,17 +236,17 @@ pub fn run() -> Result<()> {
         print!("{}", results.table());
         return Ok(());
     }
-    let timelines = measure_failures(&runtime, &settings, &mut systems, &mut results, &mut random)?;
+    let timelines = measure_failures(runtime, settings, &mut systems, &mut results, &mut random)?;
     for system in systems.iter_mut().filter(|_| !settings.has_tls) {
         eprintln!("{} znodes, {}", settings.znodes, system.name);
         let elections = Elections::watch(system.addresses());
-        measurements::many_znodes(&runtime, &settings, system, &mut results)?;
+        measurements::many_znodes(runtime, settings, system, &mut results)?;
         let name =
             format!("elections while {} znodes are written and snapshotted", settings.znodes);
         results.add(system, &name, Unit::Count, elections.count() as f64);
     }
     drop(systems);
-    results.report(&settings, &timelines, update_docs)
+    results.report(settings, &timelines, update_docs)
 }
 
 /// Returns the timeline of each system in the first round. Later rounds begin with virtual machines

@@ -10,6 +10,7 @@ use tokio::runtime::Runtime;
 use znodefs_tests::deadline::pause;
 
 use crate::compare::results::{Results, Unit};
+use crate::compare::shapes::Shape;
 use crate::compare::system::System;
 use crate::compare::workload::{Counts, Workload};
 use crate::compare::{Settings, now};
@@ -44,8 +45,13 @@ pub fn run(
     results: &mut Results,
 ) -> Result<Timeline> {
     let all = vec![system.ensemble.connect_string(); 3];
-    let workload =
-        Workload::start(runtime, &all, system.tls.as_deref(), settings.load, READS_PERCENT)?;
+    let workload = Workload::start(
+        runtime,
+        &all,
+        system.tls.as_deref(),
+        settings.load,
+        Shape::Paper(READS_PERCENT),
+    )?;
     let stops = Arc::new(AtomicBool::new(false));
     let sampler = {
         let (counts, stops) = (Arc::clone(&workload.counts), Arc::clone(&stops));

@@ -15,6 +15,7 @@ use znodefs::{SessionId, Stat, Zxid};
 
 use crate::compare::Settings;
 use crate::compare::results::Results;
+use crate::compare::shapes::Shape;
 use crate::compare::workload::Workload;
 
 /// Measures reads and writes.
@@ -29,7 +30,8 @@ pub fn measure(runtime: &Runtime, settings: &Settings, results: &mut Results) ->
     });
     let servers = vec![address; 3];
     for reads in [100, 0] {
-        let workload = Workload::start(runtime, &servers, None, settings.load, reads)?;
+        let workload =
+            Workload::start(runtime, &servers, None, settings.load, Shape::Paper(reads))?;
         results.set_generator_limit(reads, workload.rate(settings.duration));
         workload.stop(runtime);
     }

@@ -16,6 +16,7 @@ use znodefs_tests::WireClient;
 use znodefs_tests::deadline::pause;
 
 use crate::compare::results::{Results, Unit};
+use crate::compare::shapes::Shape;
 use crate::compare::system::System;
 use crate::compare::workload::{self, Load, Workload};
 use crate::compare::{Settings, now};
@@ -57,8 +58,13 @@ impl Measurement {
         match self {
             Measurement::Throughput => {
                 for &reads in &settings.reads {
-                    let (rate, cpu_us) =
-                        throughput(runtime, system, settings.load, reads, settings.duration)?;
+                    let (rate, cpu_us) = throughput(
+                        runtime,
+                        system,
+                        settings.load,
+                        Shape::Paper(reads),
+                        settings.duration,
+                    )?;
                     results.add_throughput(system, reads, rate);
                     if matches!(reads, 0 | 100) {
                         let name =
@@ -80,15 +86,15 @@ impl Measurement {
 }
 
 /// Returns the requests per second, and the servers' CPU time for each in microseconds.
-fn throughput(
+pub fn throughput(
     runtime: &Runtime,
     system: &mut System,
     load: Load,
-    reads: u64,
+    shape: Shape,
     duration: Duration,
 ) -> Result<(f64, f64)> {
     let workload =
-        Workload::start(runtime, &system.addresses(), system.tls.as_deref(), load, reads)?;
+        Workload::start(runtime, &system.addresses(), system.tls.as_deref(), load, shape)?;
     // Until all clients are busy.
     pause(duration / 5);
     let (time, count) = (system.cpu_time()?, workload.count());
@@ -103,7 +109,8 @@ pub fn warm_up(runtime: &Runtime, system: &mut System) -> Result<()> {
     runtime.block_on(workload::prepare(&system.ensemble.connect_string()))?;
     let (mut best, mut rounds_without_growth) = (0.0, 0);
     while system.is_java && rounds_without_growth < 3 {
-        let (rate, _) = throughput(runtime, system, Load::DEFAULT, 70, Duration::from_secs(2))?;
+        let (rate, _) =
+            throughput(runtime, system, Load::DEFAULT, Shape::Paper(70), Duration::from_secs(2))?;
         eprintln!("warming up {}: {rate:.0} requests/s", system.name);
         rounds_without_growth = if rate > best * 1.05 { 0 } else { rounds_without_growth + 1 };
         best = rate.max(best);
@@ -270,7 +277,8 @@ pub fn many_znodes(
     Ok(())
 }
 
-async fn create_many(servers: &str, count: usize) -> Result<()> {
+/// Creates so many znodes of 100 bytes.
+pub async fn create_many(servers: &str, count: usize) -> Result<()> {
     let client = Client::connect(&servers.parse()?, workload::options()).await?;
     client.create("/many", None, Acl::open(), CreateMode::Persistent).await?;
     let data = Some(Bytes::from_static(&[b'x'; 100]));

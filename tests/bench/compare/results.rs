@@ -14,10 +14,14 @@ use crate::compare::failures::Timeline;
 use crate::compare::system::System;
 use crate::compare::{Settings, machine, plots};
 
-/// The page of the guide, and the lines around the table in it.
+/// The page of the guide, and the lines around each table in it.
 const PAGE: &str = "docs/performance.md";
-const START: &str = "<!-- results: scripts/bench compare --update-docs -->";
-const END: &str = "<!-- end of results -->";
+const MAIN_TABLE: [&str; 2] =
+    ["<!-- results: scripts/bench compare --update-docs -->", "<!-- end of results -->"];
+const SHAPES_TABLE: [&str; 2] = [
+    "<!-- shapes: scripts/bench compare --only shapes --update-docs -->",
+    "<!-- end of shapes -->",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
@@ -86,6 +90,10 @@ fn throughput_name(reads: u64) -> String {
     format!("requests with {reads} % reads")
 }
 
+fn cpu_time_name(shape: &str) -> String {
+    format!("CPU time of the servers for each: {shape}")
+}
+
 impl Results {
     pub fn add_system(&mut self, system: &System) {
         self.systems.push(system.name.clone());
@@ -117,6 +125,11 @@ impl Results {
 
     pub fn add_throughput(&mut self, system: &System, reads: u64, rate: f64) {
         self.add(system, &throughput_name(reads), Unit::PerSecond, rate);
+    }
+
+    pub fn add_shape(&mut self, system: &System, shape: &str, rate: f64, cpu_us: f64) {
+        self.add(system, shape, Unit::PerSecond, rate);
+        self.add(system, &cpu_time_name(shape), Unit::Microseconds, cpu_us);
     }
 
     fn spread(&self, system: usize, measurement: &str) -> Option<Spread> {
@@ -199,6 +212,29 @@ impl Results {
         text
     }
 
+    /// Returns a table in Markdown with a row for each shape. Its cells list the systems in order.
+    fn shapes_table(&self) -> String {
+        let (all, others) = (self.systems.join("; "), self.systems[1..].join("; "));
+        let mut text = format!(
+            "| shape | times {others} (95 % interval) | per second: {all} | \
+             the servers' CPU time for each, µs |\n|---|---:|---:|---:|\n"
+        );
+        let medians = |measurement: &str| {
+            let median = |system| number(self.median(system, measurement));
+            Vec::from_iter((0..self.systems.len()).map(median)).join("; ")
+        };
+        let is_row = |sample: &&Sample| {
+            (sample.system, sample.round, sample.unit) == (0, self.round, Unit::PerSecond)
+        };
+        for Sample { measurement: shape, unit, .. } in self.samples.iter().filter(is_row) {
+            let factors = (1..self.systems.len()).map(|other| self.factor(other, shape, *unit));
+            let factors = Vec::from_iter(factors).join("; ");
+            let (rates, times) = (medians(shape), medians(&cpu_time_name(shape)));
+            let _ = writeln!(text, "| {shape} | {factors} | {rates} | {times} |");
+        }
+        text
+    }
+
     /// Returns the sentence that puts the disk's own times beside those of the writes.
     fn bare_syncs(&self) -> String {
         let spread = |time: fn(&SyncTimes) -> f64| Spread::of(self.bare_syncs.iter().map(time));
@@ -242,11 +278,13 @@ impl Results {
                 format!("{} requests per second with {reads} % reads", number(*rate))
             })
             .collect();
-        let _ = writeln!(
-            text,
-            "- the load generator alone, with a server that does nothing: {}",
-            limits.join(", ")
-        );
+        if !limits.is_empty() {
+            let _ = writeln!(
+                text,
+                "- the load generator alone, with a server that does nothing: {}",
+                limits.join(", ")
+            );
+        }
         let _ = writeln!(
             text,
             "- {} rounds of {:.0} s for each throughput, the systems in random order; `snapCount` is {}",
@@ -264,15 +302,7 @@ impl Results {
         timelines: &[Timeline],
         update_docs: bool,
     ) -> Result<()> {
-        let mut directory = source_directory().join(if settings.has_tls {
-            "target/bench/tls"
-        } else {
-            "target/bench"
-        });
-        if settings.sync_delay_ms > 0 {
-            directory.push(format!("delay-{}ms", settings.sync_delay_ms));
-        }
-        fs::create_dir_all(&directory)?;
+        let directory = output_directory(settings)?;
         let text = format!(
             "Measured on {}:\n\n{}\n{}\n{}",
             machine::date(),
@@ -294,19 +324,49 @@ impl Results {
         );
         if update_docs {
             draw(source_directory().join("docs/images"))?;
-            update_page(&text)?;
+            update_page(MAIN_TABLE, &text)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`report`](Self::report), for the results of the shapes.
+    pub fn report_shapes(&self, settings: &Settings, update_docs: bool) -> Result<()> {
+        let text = format!(
+            "Measured on {}, in a tree of {} znodes:\n\n{}\n{}",
+            machine::date(),
+            number(settings.znodes as f64),
+            self.conditions(settings),
+            self.shapes_table()
+        );
+        println!("{text}");
+        let directory = output_directory(settings)?;
+        fs::write(directory.join("shapes.csv"), self.csv())?;
+        fs::write(directory.join("shapes.md"), &text)?;
+        println!("written: shapes.md and shapes.csv in {}", directory.display());
+        if update_docs {
+            update_page(SHAPES_TABLE, &text)?;
         }
         Ok(())
     }
 }
 
-fn update_page(results: &str) -> Result<()> {
+fn output_directory(settings: &Settings) -> Result<PathBuf> {
+    let mut directory =
+        source_directory().join(if settings.has_tls { "target/bench/tls" } else { "target/bench" });
+    if settings.sync_delay_ms > 0 {
+        directory.push(format!("delay-{}ms", settings.sync_delay_ms));
+    }
+    fs::create_dir_all(&directory)?;
+    Ok(directory)
+}
+
+fn update_page([start, end]: [&str; 2], results: &str) -> Result<()> {
     let path = source_directory().join(PAGE);
     let page = fs::read_to_string(&path)?;
     let (before, rest) =
-        page.split_once(START).with_context(|| format!("no '{START}' in {PAGE}"))?;
-    let (_, after) = rest.split_once(END).with_context(|| format!("no '{END}' in {PAGE}"))?;
-    fs::write(&path, format!("{before}{START}\n\n{results}\n{END}{after}"))?;
+        page.split_once(start).with_context(|| format!("no '{start}' in {PAGE}"))?;
+    let (_, after) = rest.split_once(end).with_context(|| format!("no '{end}' in {PAGE}"))?;
+    fs::write(&path, format!("{before}{start}\n\n{results}\n{end}{after}"))?;
     println!("updated: {PAGE}");
     Ok(())
 }

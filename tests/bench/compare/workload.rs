@@ -1,5 +1,5 @@
-//! The load generator: clients of the Rust library that each keep many requests in flight. The
-//! requests are those of the ZooKeeper paper: reads and writes of 1 KiB.
+//! The load generator: clients of the Rust library that each keep many requests in flight. A
+//! [`Shape`] chooses the requests. Those of the ZooKeeper paper are reads and writes of 1 KiB.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,27 +9,28 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bytes::Bytes;
 use tokio::runtime::Runtime;
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use znodefs::CreateMode;
 use znodefs::acl::Acl;
-use znodefs::client::{Client, ClientOptions, Operations};
-use znodefs::wire::Request;
+use znodefs::client::{Client, ClientOptions, Delivery, Operations};
 use znodefs_tests::deadline::pause;
 
 use crate::compare::now;
+use crate::compare::shapes::{Counted, Shape, lock_once};
 use crate::tls::Certificates;
 
 /// The znodes that clients read and write.
 const PATHS: usize = 100;
-const DATA: Bytes = Bytes::from_static(&[b'x'; 1024]);
+pub const DATA: Bytes = Bytes::from_static(&[b'x'; 1024]);
 
 /// How many requests are in flight.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     /// The clients of each server.
-    clients: usize,
+    pub clients: usize,
     /// The requests that a client has in flight.
-    window: usize,
+    pub window: usize,
 }
 
 impl Load {
@@ -61,7 +62,7 @@ pub fn options() -> ClientOptions {
     }
 }
 
-fn path(number: usize) -> String {
+pub fn path(number: usize) -> String {
     format!("/load/{}", number % PATHS)
 }
 
@@ -86,21 +87,33 @@ impl Workload {
         servers: &[String],
         tls: Option<&Certificates>,
         load: Load,
-        reads_percent: u64,
+        shape: Shape,
     ) -> Result<Workload> {
         let (counts, stops) = (Arc::new(Counts::default()), Arc::new(AtomicBool::new(false)));
         let connect = |number: usize| {
             let servers = servers[number % servers.len()].parse()?;
             let options = ClientOptions { tls: tls.map(|tls| tls.client(number)), ..options() };
-            anyhow::Ok(runtime.block_on(Client::connect(&servers, options))?)
+            let events = Arc::new(Notify::new());
+            let signal = Arc::clone(&events);
+            let sink = move |delivery: Delivery<'_>| {
+                if matches!(delivery, Delivery::Event(_)) {
+                    signal.notify_one();
+                }
+            };
+            let client = runtime.block_on(Client::connect_with_sink(&servers, options, sink))?;
+            anyhow::Ok((client, events))
         };
-        let connected: Result<Vec<Client>> =
-            (0..load.clients * servers.len()).map(connect).collect();
-        let start = |client| {
+        let connected: Result<Vec<_>> = (0..load.clients * servers.len()).map(connect).collect();
+        let start = |(client, events): (Client, Arc<Notify>)| {
             let (counts, stops) = (Arc::clone(&counts), Arc::clone(&stops));
-            runtime.spawn(
-                async move { send(client, load.window, reads_percent, &counts, &stops).await },
-            )
+            runtime.spawn(async move {
+                match shape {
+                    Shape::Lock => contend(&client, &events, &counts, &stops).await,
+                    _ => send(&client, load.window, shape, &counts, &stops).await,
+                }
+                // Otherwise the session expires.
+                let _ = client.close().await;
+            })
         };
         let clients = connected?.into_iter().map(start).collect();
         Ok(Workload { counts, stops, clients })
@@ -128,37 +141,34 @@ impl Workload {
     }
 }
 
-async fn send(
-    client: Client,
-    window: usize,
-    reads_percent: u64,
-    counts: &Counts,
-    stops: &AtomicBool,
-) {
+async fn send(client: &Client, window: usize, shape: Shape, counts: &Counts, stops: &AtomicBool) {
     let mut in_flight = VecDeque::with_capacity(window);
     let mut number = 0;
     while !stops.load(Ordering::Relaxed) {
         while in_flight.len() < window {
             number += 1;
-            let path = path(number);
-            // Spreads the reads evenly.
-            let is_read = (number as u64 * 37) % 100 < reads_percent;
-            let request = match is_read {
-                true => Request::GetData { path: &path, watch: false },
-                false => Request::SetData { path: &path, data: Some(DATA), version: -1 },
-            };
-            in_flight.push_back((is_read, client.submit(&request)));
+            in_flight.push_back(shape.submit(client, number));
         }
-        for (is_read, pending) in in_flight.drain(..window / 2) {
-            if pending.await.is_ok() {
-                let count = if is_read { &counts.reads } else { &counts.writes };
-                count.fetch_add(1, Ordering::Relaxed);
-            }
+        for (counted, pending) in in_flight.drain(..window / 2) {
+            let count = match (pending.await, counted) {
+                (Ok(_), Counted::Read) => &counts.reads,
+                (Ok(_), Counted::Write) => &counts.writes,
+                (Ok(_), Counted::Not) | (Err(_), _) => continue,
+            };
+            count.fetch_add(1, Ordering::Relaxed);
         }
     }
     for (_, pending) in in_flight {
         let _ = pending.await;
     }
-    // Otherwise the session expires.
-    let _ = client.close().await;
+}
+
+/// Takes and releases the lock in a loop. After an error, the end of the session must release it.
+async fn contend(client: &Client, events: &Notify, counts: &Counts, stops: &AtomicBool) {
+    while !stops.load(Ordering::Relaxed) {
+        match tokio::time::timeout(options().session_timeout, lock_once(client, events)).await {
+            Ok(Ok(())) => counts.writes.fetch_add(1, Ordering::Relaxed),
+            failure => return eprintln!("a client has stopped contending: {failure:?}"),
+        };
+    }
 }
