@@ -4,26 +4,34 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
 
-use znodefs::wire::OpCode;
+use znodefs::wire::request::CreateRequest;
+use znodefs::wire::{OpCode, Request};
+use znodefs::{Acl, CreateMode};
 use znodefs_tests::{Proxy, WireClient, Znoded, wait_until};
 
 use crate::znode::Service;
 
 fn create_all(service: &Service, paths: &str) {
-    let mut client = service.client();
-    paths.split(' ').for_each(|path| client.create(path, None));
+    let create = |path| {
+        Request::Create(CreateRequest::new(path, None, Acl::open(), CreateMode::Persistent, 0))
+    };
+    let answers = service.client().try_call_all(&Vec::from_iter(paths.split(' ').map(create)));
+    assert!(answers.unwrap().iter().all(Result::is_ok));
 }
 
 #[test]
 fn a_long_list_takes_a_few_round_trips() {
     let server = Znoded::configured("", "");
     let service = &Service::of(&server);
-    let children = Vec::from_iter((0..600).map(|number| format!("/a/{number}"))).join(" ");
-    for options in ["", "-rf"] {
-        create_all(service, &format!("/a {children}"));
+    let all = |suffix: &str| {
+        Vec::from_iter((0..600).map(|number| format!("/a/{number}{suffix}"))).join(" ")
+    };
+    let children = all("");
+    for (options, below) in [("", "/a/0/x".to_owned()), ("-r", all("/x"))] {
+        create_all(service, &format!("/a {children} {below}"));
         let link = Proxy::of(&service.server.address());
         link.delay(Duration::from_millis(20));
-        service.sh(&format!("znode -s {} rm {options} {children} /a", link.address())).ok();
+        service.sh(&format!("znode -s {} rm {options} /a/0/x {children} /a", link.address())).ok();
         assert_eq!(service.client().stat("/a"), None);
         assert!(link.round_trips() < 100, "{} round trips", link.round_trips());
     }
@@ -50,6 +58,23 @@ fn a_list_gives_the_results_of_one_command_for_each_path() {
         let singly = format!("for p in {list}; do znode rm {options} $p || c=$?; done; exit $c");
         assert_eq!(run(format!("znode rm {options} {list}")), run(singly), "{options} {list}");
     }
+}
+
+#[test]
+fn subtrees_that_must_stay_stop_no_others() {
+    let server = Znoded::configured("", "");
+    let service = &Service::of(&server);
+    create_all(service, "/a /a/top /a/top/x /b /b/in /b/in/x /b/y /c /c/in /c/in/x /c/y /d /d/x");
+    service.sh("znode acl set /a world:anyone:r; znode acl set /b/in world:anyone:r").ok();
+    service.sh("znode acl set /c/in world:anyone:cd").ok();
+
+    let ran = service.sh("znode rm -r /a/top /b /c /d");
+
+    let failed = Vec::from_iter(ran.stderr.lines().filter_map(|line| line.split(": ").nth(1)));
+    assert_eq!((ran.code, failed), (1, vec!["/a/top", "/b/in/x", "/c/in"]), "{ran:#?}");
+    let mut client = service.client();
+    let paths = ["/a/top/x", "/b/in/x", "/b/y", "/c/y", "/d"];
+    assert_eq!(paths.map(|path| client.stat(path).is_some()), [true, true, false, true, false]);
 }
 
 #[test]

@@ -1,10 +1,12 @@
-//! Deletes a list of znodes with pipelined requests, and with the results of deleting one at a time.
+//! Deletes a list of znodes or subtrees with pipelined requests, in the order and with the results
+//! of deleting one at a time.
 //!
 //! A lost connection leaves many deletions in doubt instead of one. To complete the others without
 //! deleting a successor of the same name, each batch first reads which znodes it means.
 
 use std::collections::HashSet;
 
+use tokio::task::JoinSet;
 use znodefs::client::{Client, Error, Operations};
 use znodefs::recipe::subtree::WINDOW;
 use znodefs::wire::OpCode;
@@ -12,6 +14,11 @@ use znodefs::{ErrorCode, Stat};
 
 use crate::cli::tree::ancestry;
 use crate::cli::tree::remove::remove_subtree;
+use crate::cli::tree::walk::TreeWalk;
+
+/// The size of the largest subtree that is pipelined with other paths. A larger one fills a
+/// pipeline by itself.
+const SMALL_SUBTREE_MAX: usize = 50;
 
 /// The result for a path. An error comes with the znode that has caused it.
 pub type Removed = Result<(), (String, Error)>;
@@ -20,6 +27,8 @@ pub type Removed = Result<(), (String, Error)>;
 struct Target<'a> {
     path: &'a str,
     before: Result<Option<Stat>, Error>,
+    /// The znodes to delete, children first. `None` if it cannot be pipelined with others.
+    znodes: Option<Vec<String>>,
 }
 
 pub struct Remover<'a> {
@@ -42,11 +51,7 @@ impl Remover<'_> {
             }
 
             let targets = self.read_targets(batch).await;
-            let is_single = |target: &Target<'_>| {
-                let has_children = matches!(target.before, Ok(Some(stat)) if stat.num_children > 0);
-                !(self.recursive && (has_children || target.before.is_err()))
-            };
-            for run in targets.chunk_by(|one, next| is_single(one) && is_single(next)) {
+            for run in targets.chunk_by(|one, next| one.znodes.is_some() && next.znodes.is_some()) {
                 match run {
                     [target] => report(self.remove(target.path).await),
                     _ => self.remove_pipelined(run, &mut report).await,
@@ -58,8 +63,26 @@ impl Remover<'_> {
     async fn read_targets<'p>(&self, paths: &'p [String]) -> Vec<Target<'p>> {
         let stats = Vec::from_iter(paths.iter().map(|path| self.client.exists(path, false)));
         let mut targets = Vec::with_capacity(paths.len());
+        let mut walks = JoinSet::new();
         for (path, stat) in paths.iter().zip(stats) {
-            targets.push(Target { path, before: stat.await });
+            let before = stat.await;
+            let has_no_children = match &before {
+                Ok(stat) => stat.is_none_or(|stat| stat.num_children == 0),
+                Err(_) => false,
+            };
+            let is_one_znode = has_no_children || !self.recursive;
+            if let Ok(Some(stat)) = before
+                && !is_one_znode
+                && (stat.num_children as usize) < SMALL_SUBTREE_MAX
+            {
+                let (index, client, top) = (targets.len(), self.client.clone(), path.clone());
+                walks.spawn(async move { (index, read_small_subtree(&client, &top).await) });
+            }
+            targets.push(Target { path, before, znodes: is_one_znode.then(|| vec![path.clone()]) });
+        }
+
+        for (index, znodes) in walks.join_all().await {
+            targets[index].znodes = znodes;
         }
         targets
     }
@@ -72,30 +95,42 @@ impl Remover<'_> {
     }
 
     async fn remove_pipelined(&self, targets: &[Target<'_>], report: &mut impl FnMut(Removed)) {
-        let delete = |target: &Target<'_>| self.client.delete(target.path, self.version);
-        let replies = Vec::from_iter(targets.iter().map(delete));
+        let send = |target: &Target<'_>| {
+            let znodes = target.znodes.iter().flatten();
+            Vec::from_iter(znodes.map(|znode| self.client.delete(znode, self.version)))
+        };
+        let sent = Vec::from_iter(targets.iter().map(send));
+
         let mut was_interrupted = false;
-        for (target, reply) in targets.iter().zip(replies) {
-            let Err(error) = reply.await else {
-                report(Ok(()));
-                continue;
-            };
-            let is_in_doubt = error.is_outcome_unknown();
-            // After an interruption, it may have overtaken the deletions of its children.
-            let tries_again = self.recursive || was_interrupted;
-            report(if is_in_doubt && was_interrupted {
-                self.complete(target, error).await
-            } else if tries_again && error.code() == Some(ErrorCode::NotEmpty) {
-                self.remove(target.path).await
-            } else {
-                Err((target.path.into(), error))
+        for (target, replies) in targets.iter().zip(sent) {
+            let is_subtree = replies.len() > 1;
+            let (mut removed, mut loss) = (Ok(()), None);
+            for (znode, reply) in target.znodes.iter().flatten().zip(replies) {
+                match reply.await {
+                    Err(error) if is_subtree && error.code() == Some(ErrorCode::NoNode) => {}
+                    Err(error) => {
+                        loss = loss.or_else(|| error.is_outcome_unknown().then(|| error.clone()));
+                        removed = removed.and(Err((znode.clone(), error)));
+                    }
+                    Ok(()) => {}
+                }
+            }
+
+            // Without -r, it may have overtaken the repeated deletions of its children.
+            let tries_again = (self.recursive || was_interrupted)
+                && matches!(&removed, Err((_, error)) if error.code() == Some(ErrorCode::NotEmpty));
+            let is_interrupted = loss.is_some();
+            report(match loss {
+                Some(loss) if was_interrupted => self.complete(target, loss).await,
+                _ if tries_again => self.remove(target.path).await,
+                _ => removed,
             });
-            was_interrupted |= is_in_doubt;
+            was_interrupted |= is_interrupted;
         }
     }
 
     /// Completes a deletion whose reply was lost. Returns `loss` if its outcome stays unknown.
-    async fn complete(&self, Target { path, before }: &Target<'_>, loss: Error) -> Removed {
+    async fn complete(&self, Target { path, before, .. }: &Target<'_>, loss: Error) -> Removed {
         let (synced, now) = (self.client.sync(path), self.client.exists(path, false));
         let error = match (before, synced.await.and(now.await)) {
             (Ok(Some(before)), Ok(Some(now))) if now.czxid == before.czxid => {
@@ -110,6 +145,22 @@ impl Remover<'_> {
         };
         Err((path.to_string(), error))
     }
+}
+
+/// Returns the znodes of a subtree, children first. Returns `None` if it is large, cannot be read, or
+/// has a top that may not be deleted, and so keeps its children.
+async fn read_small_subtree(client: &Client, top: &str) -> Option<Vec<String>> {
+    // The servers check the version after the permissions, so this deletes nothing.
+    let probe = client.delete(top, Some(i32::MIN));
+    let (mut walk, mut znodes) = (TreeWalk::new(client, top), Vec::new());
+    while let Some(visit) = walk.next().await.ok()? {
+        znodes.push(visit.path);
+        if znodes.len() > SMALL_SUBTREE_MAX {
+            return None;
+        }
+    }
+    znodes.reverse();
+    probe.await.is_err_and(|error| error.code() == Some(ErrorCode::BadVersion)).then_some(znodes)
 }
 
 /// Returns how many paths form the next batch. It ends before a path that an earlier deletion in it
