@@ -14,6 +14,7 @@ mod whole;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use znodefs::Zxid;
 use znodefs::connection::ConnectionArguments;
 use znodefs::subtree::exposure_warning;
 use znodefs_core::tree::DataTree;
@@ -111,7 +112,7 @@ fn parse_ensemble_id(text: &str) -> Result<EnsembleId, String> {
 
 /// Runs `znoded restore`.
 pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
-    let (info, mut tree) = load(&arguments.file)?;
+    let (info, tree) = load(&arguments.file)?;
     if info.newest > info.zxid {
         return Err(ToolError::Failed(format!(
             "{} is a fuzzy snapshot (transactions {} to {}), which is incomplete without the log: \
@@ -121,7 +122,19 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
             info.newest
         )));
     }
-    let Some(path) = &arguments.path else { return restore_online(arguments, &tree) };
+    match &arguments.path {
+        Some(path) => restore_offline(arguments, path, tree, info.zxid),
+        None => restore_online(arguments, &tree),
+    }
+}
+
+/// Creates a data directory from the tree of a backup, whose last transaction is `last`.
+fn restore_offline(
+    arguments: &RestoreArguments,
+    path: &Path,
+    mut tree: DataTree,
+    last: Zxid,
+) -> Result<(), ToolError> {
     let TreeSize { sessions, ephemerals, .. } = TreeSize::of(&tree);
     let source = ensemble_of(&arguments.file)?;
     let ensemble_id =
@@ -130,7 +143,7 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
                 ToolError::Failed(format!("cannot restore {}: {error}", arguments.file.display()))
             },
         )?;
-    let lineage = RestoreLineage { source, last: info.zxid, target: ensemble_id };
+    let lineage = RestoreLineage { source, last, target: ensemble_id };
     let displaced = match arguments.displace.then(|| lineage.existing_data(path)).transpose()? {
         Some(ExistingData::Restored) => {
             say!(
@@ -143,9 +156,10 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
         Some(ExistingData::Nothing) | None => None,
     };
     if arguments.dry_run {
-        say!("would restore {} as of transaction {}", path.display(), info.zxid);
+        say!("would restore {} as of transaction {last}", path.display());
         return Ok(());
     }
+
     let location = create_target(path)?;
     let replica_id = replica_id(arguments.id, &location)?;
     // Held until the new directory is in place, so that no replica starts in between.
@@ -173,11 +187,11 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
         None => drop(replaced.map(std::fs::remove_dir_all)),
     }
     drop(locks);
+
     say!(
-        "{data_dir}: {} znodes as of transaction {}; dropped {sessions} sessions and {ephemerals} \
+        "{data_dir}: {} znodes as of transaction {last}; dropped {sessions} sessions and {ephemerals} \
          ephemeral znodes",
-        TreeSize::of(&tree).znodes,
-        info.zxid
+        TreeSize::of(&tree).znodes
     );
     if arguments.closed || location.is_closed {
         let znodes = tree.nodes().map(|node| (node.path(), &node.acl()[..]));
