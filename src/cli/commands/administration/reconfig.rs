@@ -33,7 +33,7 @@ Examples:
   znode reconfig --add server.4=zk4:2888:3888                   add one that has only TLS
   znode reconfig --remove 4,5                                   remove servers 4 and 5
   znode reconfig --remove 3 --add 'server.6=zk6:2888:3888;2181' replace server 3 in one step
-  znode config > members; vi members
+  znode config > members && vi members
   znode reconfig --members members --if-version VERSION         apply the edited list
 
 Requires reconfigEnabled=true on all servers, and the superuser's credential, since only the

@@ -16,7 +16,7 @@ use crate::cli::tree::export::{Omissions, export};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  znode export /app > app.znodes
+  znode export /app > app.new && mv app.new app.znodes
   znode -s old:2181 export /app | znode -s new:2181 import /app
 
 Fails at a znode that cannot be read, or whose ACL the servers show without password hashes. The

@@ -33,7 +33,7 @@ Examples:
   znode create /app                          create a znode with null data
   znode create -p /app/db/url 'db:5432'      create missing parents too
   znode create /app/flag ''                  create a znode with empty data
-  tar c conf | znode create /app/conf -      read the data from standard input
+  znode create /app/conf - < conf.tar        read the data from standard input
   znode create -s /app/job- 'work'           append a counter: prints /app/job-0000000003
   znode create -t 1h /app/hint 'x'           delete the znode after an hour without changes
   znode create --acl world:anyone:r,auth::cdrwa --auth digest:me:pw /app/mine

@@ -14,7 +14,7 @@ use crate::cli::output::{format_stat, print_data};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  znode get /app/config > config.toml
+  znode get /app/config > config.new && mv config.new config.toml
   znode get --sync /app/leader      read the latest value, even from a server that lags behind
   znode get --stat /app/config      print the stat to standard error too")]
 pub struct GetCommand {

@@ -18,7 +18,7 @@ use crate::cli::output::shell_word;
 Examples:
   znode set /app/mode active
   znode set /app/config --file config.toml
-  sort names | znode set /app/names -
+  sort names > sorted && znode set /app/names - < sorted
   znode set --version 3 /app/mode active    fail if the data changed since version 3
   znode set --create /app/mode active       create the znode if it does not exist")]
 // clap would name the required group before PATH.

@@ -22,8 +22,8 @@ Examples:
 Columns: the host as its certificate names it, address, session, replica, requests in the last
 second (with pings), watches, ephemeral znodes. A '-' means unknown.
 
-Requires the superuser, and servers without skipACL. Otherwise, and on Apache ZooKeeper or znoded
-before 0.9, it shows what cons gives, if that is in 4lw.commands.whitelist.
+Requires the superuser, and servers without skipACL. Otherwise, and on Apache ZooKeeper, it shows
+what cons gives, if that is in 4lw.commands.whitelist.
 
 Exit status: 0 if the clients of all servers are listed; 1 otherwise.")]
 pub struct ClientsCommand {

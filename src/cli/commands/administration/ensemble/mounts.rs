@@ -12,7 +12,7 @@ use crate::cli::tree::mounts::{self, Row};
 /// List the mounts and mirrors of all hosts with their version and problems
 ///
 /// With DIR, or its client.conf in ZNODE_CONFIG, it also names the readers and writers that have no
-/// mount. A mount or mirror is listed while its session lasts. Mounts before 0.5 are not listed.
+/// mount. A mount or mirror is listed while its session lasts.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

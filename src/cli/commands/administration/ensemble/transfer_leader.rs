@@ -28,7 +28,7 @@ Examples:
   znode --credentials super ensemble transfer-leader 2    make server.2 the leader
 
 Requires the superuser's credential, or another one that may write /zookeeper/config. The leader
-must be znoded 0.2.0 or newer, and this command must reach both servers.
+must be znoded, and this command must reach both servers.
 
 Exit status: 0 if the successor leads, also if it already did; 1 otherwise.")]
 pub struct TransferLeaderCommand {

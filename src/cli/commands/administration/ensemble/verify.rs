@@ -28,7 +28,7 @@ Examples:
   znode --credentials super ensemble verify >/dev/null || page-me   alert if one differs or is down
 
 Requires the superuser's credential, or another one that may write /zookeeper/config. All servers
-must be znoded 0.2.0 or newer. Finds them like znode ensemble status.
+must be znoded. Finds them like znode ensemble status.
 
 With --json, prints a list of objects with address, id, zxid, znodes and digest.
 
