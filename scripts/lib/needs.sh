@@ -80,6 +80,6 @@ install_needs() {
     if any '::pjdfstest::'; then cargo_tool pjdfstest 0.2.2; fi
     if any '::fsx::'; then cargo_tool fsx 0.3.2; fi
     if any '^chaos::'; then build_for_tests --example znoded_with_mutation; fi
-    if any '^coordination::library::'; then build_for_tests --example={barrier,lock,queue,service,watch}; fi
+    if any '^(coordination::library|production::examples)::'; then build_for_tests --example={barrier,lock,queue,service,watch}; fi
     if any 'last_release|upgrade_(and|keeps)|in_an_upgrade|a_rollback|warm_again'; then find_last_release; fi
 }

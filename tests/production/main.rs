@@ -5,6 +5,7 @@ mod access;
 mod certificates;
 mod closed;
 mod commands;
+mod examples;
 mod fleet;
 mod full_tree;
 mod key_exchange;

@@ -1,0 +1,55 @@
+//! Registrations. They end with their host's session, also if they were updated after an expiry.
+//! The library's service registers again, and another one leads in the meantime.
+
+use znodefs_tests::wait_until;
+
+use super::fleet::{FAULTY, Fleet, HEALTHY, rounds};
+use super::pages::{line, script, through};
+use super::run::LIMIT;
+
+#[test]
+fn an_update_after_an_expiry_does_not_make_a_member_permanent() {
+    let fleet = Fleet::start();
+    let examples = [
+        (script("docs/mount.md", "Files that disappear with their host"), "/shared/members/web1"),
+        (script("README.md", "Files"), "/shared/app/members/web1"),
+    ];
+    for (script, _) in &examples {
+        fleet.ok(FAULTY, &through(script, "@eph"));
+    }
+    let update_all = || {
+        for (script, path) in &examples {
+            let update = line(script, "echo 10.");
+            fleet.ok(FAULTY, &update);
+            assert_ne!(fleet.stat(path).unwrap().ephemeral_owner.0, 0, "permanent after {update}");
+        }
+    };
+
+    for _ in 0..rounds() {
+        let are_gone =
+            |(): &()| assert!(examples.iter().all(|(_, path)| fleet.stat(path).is_none()));
+        fleet.outage(update_all, are_gone);
+        update_all();
+    }
+}
+
+#[test]
+fn the_service_of_the_library_hands_over_and_registers_again() {
+    let fleet = Fleet::start();
+    fleet.install("service");
+    let is_listed = || fleet.stat("/members/ann").is_some();
+    let ann = fleet.run(FAULTY, "exec ~/service ann");
+    ann.wait_for("leading with token");
+    let bob = fleet.run(HEALTHY, "exec ~/service bob");
+
+    fleet.outage(
+        || (),
+        |()| {
+            bob.wait_for("leading with token");
+            ann.wait_for("no longer leading");
+            wait_until("the registration ends", LIMIT, || !is_listed());
+        },
+    );
+    ann.wait_until("the registration is back", is_listed);
+    assert!(!ann.output().split_once("no longer leading").unwrap().1.contains("with token"));
+}
