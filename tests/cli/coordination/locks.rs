@@ -106,6 +106,15 @@ fn a_persistent_contender_is_listed_and_not_broken() {
 }
 
 #[test]
+fn persistent_znodes_that_no_client_takes_for_contenders_hold_nothing() {
+    let mut server = Znoded::start();
+    let service = Service::of(&mut server);
+    service.sh("znode create -p /c/_c_x-lock-0 data; znode create -p /znodefs/locks/%2Fx__lock__0000000001").ok();
+    let listed = service.sh("znode locks --json");
+    assert_eq!(listed.output(), "");
+}
+
+#[test]
 fn breaking_a_shared_lock_names_the_persistent_holder_that_stays() {
     let mut server = Znoded::start();
     let service = Service::of(&mut server);
