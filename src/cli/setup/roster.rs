@@ -135,6 +135,11 @@ impl Roster {
         })
     }
 
+    /// Returns whether keys of this name were revoked, which need not have been those of a host.
+    pub fn has_revoked(&self, name: &HostName) -> bool {
+        self.generations.contains_key(&name.subject())
+    }
+
     /// Returns the generation of a host's next key.
     pub fn generation(&self, name: &HostName) -> u64 {
         let first = self.hosts.first().map_or(0, |host| host.identity.generation);
@@ -192,13 +197,6 @@ impl Roster {
     pub fn adopt(&mut self, name: &HostName) -> Result<bool, Failure> {
         let member = self.unlisted().find(|member| has_name(member, name));
         let Some(id) = member.map(|member| member.server_id.byte()) else { return Ok(false) };
-        let has_id = |host: &&Host| host.server_id == Some(id) && host.identity.name != *name;
-        if let Some(other) = self.admitted().find(has_id).map(|host| &host.identity.name) {
-            return Err(Failure::failed(format!(
-                "{name} is server.{id}, but this directory has given that ID to {other} (revoke \
-                 {other} first)"
-            )));
-        }
         self.named(name)?.server_id = Some(id);
         Ok(true)
     }
@@ -229,7 +227,13 @@ impl Roster {
         let mut others = Vec::new();
         for host in self.admitted() {
             let Identity { name, role, .. } = &host.identity;
+            let has_id = |other: &Member| Some(other.server_id.byte()) == host.server_id;
             match (names.contains(name), self.as_voter(host)) {
+                (true, Some(_)) if members.iter().any(has_id) => {
+                    return Err(Failure::failed(format!(
+                        "{name} has the ID of another of these replicas: choose another name"
+                    )));
+                }
                 (true, Some(member)) => members.push(member),
                 (true, None) => {
                     let role = role.name();

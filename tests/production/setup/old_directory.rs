@@ -58,7 +58,10 @@ fn a_voter_that_the_directory_lacks_can_be_replaced() {
     let Some(machines) = after_a_replacement() else { return };
     machines.sh("admin", "znode ensemble revoke old --again").ok();
     machines.sh("admin", "znode ensemble revoke old zk4").fails("--replace zk4");
-    machines.sh("admin", &add_replica("old", "zk7", "--replace zk4")).ok();
+    let replaced = machines.sh("admin", &add_replica("old", "zk7", "--replace zk4"));
+    assert!(!replaced.stderr.contains("spelling"), "{replaced:?}");
+    replaced.ok();
+    machines.sh("admin", "znode ensemble add old zk7 --replica --replace zk4").ok();
     assert_voters(&machines, "zk1,zk2,zk7");
     machines.sh("zk4", "znode -s zk1:2281 ls /").fails("revoked");
 }
@@ -78,7 +81,10 @@ fn a_replacement_spares_the_member_that_has_only_the_id_of_the_named_host() {
 
     machines.sh("admin", "znode ensemble revoke old --again").ok();
     machines.sh("admin", "znode ensemble hosts old | grep 'zk6 .* no vote'").ok();
-    machines.sh("admin", "znode ensemble add old zk4 --replica").fails("revoke zk6 first");
+    let remedy = "znode ensemble add DIR zk4 --replica";
+    machines.sh("admin", "znode ensemble revoke old zk6").fails(remedy);
+    machines.sh("admin", "znode ensemble add old zk4 --replica --replace zk6").fails("leave out");
+    machines.sh("admin", &remedy.replace("DIR", "old")).ok();
     machines.sh("admin", "znode ensemble revoke old zk6").ok();
     machines.sh("admin", "znode ensemble add old zk7 --replica --replace zk4").ok();
     assert_voters(&machines, "zk1,zk2,zk7");

@@ -117,8 +117,14 @@ impl AddCommand {
     /// Checks that `--replace` names another replica of the directory, or a stored member.
     fn check_replace(&self, roster: &mut Roster) -> Result<(), Failure> {
         let Some(name) = &self.replace else { return Ok(()) };
+        if roster.unlisted().any(|member| has_name(member, &self.host)) {
+            let message = format!("{} is a member already (leave out --replace)", self.host);
+            return Err(Failure::failed(message));
+        }
         let is_member = roster.members.0.iter().any(|member| has_name(member, name));
-        if !is_member && roster.named(name)?.server_id.is_none() {
+        // A repeated command has revoked a member that the directory never listed.
+        let is_done = roster.named(name).is_err() && roster.has_revoked(name);
+        if !is_member && !is_done && roster.named(name)?.server_id.is_none() {
             return Err(Failure::failed(format!("cannot replace {name}: it is not a replica")));
         }
         if *name == self.host {

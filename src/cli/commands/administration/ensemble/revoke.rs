@@ -45,7 +45,14 @@ impl RevokeCommand {
     pub async fn run(self, given: Given) -> Result<(), Failure> {
         let mut directory = Directory::open(&self.directory)?;
         if let Some(name) = &self.host {
+            let is_listed = directory.roster.named(name).is_ok();
             revoke(&mut directory, &given, name).await?;
+            if !is_listed {
+                print_message(&format!(
+                    "warning: the directory does not list {name}, so check the spelling; all keys of \
+                     that name are barred"
+                ));
+            }
         } else {
             publish(&mut directory, &given, None).await?;
             say("the ensemble has all revocations")?;
@@ -72,11 +79,7 @@ pub async fn revoke(
             "warning: until it is upgraded, {member} bars only the keys that this directory lists"
         )),
         Some(member) => return Err(failed(&format!("{member} cannot bar a name (upgrade it)"))),
-        None if is_listed => {}
-        None => print_message(&format!(
-            "warning: the directory does not list {name}, so check the spelling; all keys of that \
-             name are barred"
-        )),
+        None => {}
     }
     if acted_as == *name {
         let next = &directory.roster.administrator()?.identity.name;
@@ -166,6 +169,19 @@ fn check_voters(roster: &Roster, name: Option<&HostName>) -> Result<(), Failure>
             return Err(Failure::failed(format!(
                 "{host} is a voter (replace it with 'znode ensemble add --replica --replace {host}', or \
                  first run 'znode reconfig --remove {id}')"
+            )));
+        }
+
+        // Without hostname verification, a host may vote under another address.
+        let has_id =
+            |one: &&Host| Some(&one.identity.name) == name && one.server_id == Some(id.byte());
+        if let Some(namesake) = roster.hosts.iter().find(has_id)
+            && roster.unlisted().any(|unlisted| unlisted == member)
+        {
+            return Err(Failure::failed(format!(
+                "{} has the ID of the voter {host} (if they are different machines, first run 'znode \
+                 ensemble revoke DIR --again' and 'znode ensemble add DIR {host} --replica')",
+                namesake.identity.name
             )));
         }
     }
