@@ -19,7 +19,7 @@ mod sightings;
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -69,8 +69,7 @@ pub enum LinkEvent {
 
 pub(crate) struct LinkState {
     pub is_up: bool,
-    /// The address of each running process that claims the peer's ID.
-    pub processes: Vec<IpAddr>,
+    pub processes: sightings::Running,
 }
 
 /// Receives link events. Called from the links' tasks, so it must not block.

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -25,7 +25,7 @@ use znodefs::wire::role::revocation::Revocable;
 
 use super::handshake::{self, EnsembleId, HandshakeError, Hello, IncomingProtocol, ServerId};
 use super::peer_connection::SendQueue;
-use super::sightings::{Sighting, Sightings};
+use super::sightings::{Running, Sighting, Sightings};
 use super::{LinkOptions, Resolver};
 use crate::security::tls::{QuorumTls, verify};
 
@@ -122,7 +122,7 @@ impl Endpoint {
     }
 
     /// See [`Sightings::running`].
-    pub(super) fn running(&self, peer: ServerId, is_linked: bool) -> Vec<IpAddr> {
+    pub(super) fn running(&self, peer: ServerId, is_linked: bool) -> Running {
         self.sightings.lock().running(peer, is_linked, self.started.elapsed())
     }
 

@@ -27,6 +27,14 @@ struct Process {
     has_link: bool,
 }
 
+/// The processes that run with a peer's ID.
+pub(crate) struct Running {
+    /// There are several only if they have run side by side.
+    pub addresses: Vec<IpAddr>,
+    /// Whether one of them has run beside another, which may have ended.
+    pub had_rival: bool,
+}
+
 /// A handshake with a peer.
 #[derive(Clone, Copy)]
 pub(super) struct Sighting {
@@ -56,23 +64,26 @@ impl Sightings {
         });
     }
 
-    /// Returns the address of each process that is running with a peer's ID. There are several only
-    /// if they have run side by side.
-    pub(super) fn running(&self, peer: ServerId, is_linked: bool, now: Duration) -> Vec<IpAddr> {
+    /// Returns what is known of the processes that run with a peer's ID.
+    pub(super) fn running(&self, peer: ServerId, is_linked: bool, now: Duration) -> Running {
         let is_connected = |process: &Process| process.has_link && is_linked;
         let last_seen =
             |process: &Process| if is_connected(process) { now } else { process.last_seen };
-        let all = self.0.get(&peer).into_iter().flatten();
-        let recent = all.filter(|process| now <= last_seen(process) + SILENCE_MAX);
-
-        let has_rival = |one: &Process| {
-            recent.clone().filter(|other| other.instance != one.instance).any(|other| {
-                let both_since = one.first_seen.max(other.first_seen);
-                both_since + OVERLAP_MIN <= last_seen(one).min(last_seen(other))
-            })
+        let overlap = |one: &Process, other: &Process| {
+            let both_since = one.first_seen.max(other.first_seen);
+            one.instance != other.instance
+                && both_since + OVERLAP_MIN <= last_seen(one).min(last_seen(other))
         };
-        let running = recent.clone().filter(|process| is_connected(process) || has_rival(process));
-        running.map(|process| process.address).collect()
+
+        let all = self.0.get(&peer).into_iter().flatten();
+        let recent = all.clone().filter(|process| now <= last_seen(process) + SILENCE_MAX);
+        let running = recent
+            .clone()
+            .filter(|one| is_connected(one) || recent.clone().any(|other| overlap(one, other)));
+        Running {
+            had_rival: running.clone().any(|one| all.clone().any(|other| overlap(one, other))),
+            addresses: running.map(|process| process.address).collect(),
+        }
     }
 }
 
@@ -90,7 +101,7 @@ mod tests {
             let sighting = Sighting { instance: host.into(), address, is_admitted };
             sightings.add(PEER, sighting, Duration::from_secs(second));
         }
-        let addresses = sightings.running(PEER, is_linked, Duration::from_secs(now));
+        let addresses = sightings.running(PEER, is_linked, Duration::from_secs(now)).addresses;
         let last_byte = |address| if let IpAddr::V4(v4) = address { v4.octets()[3] } else { 0 };
         addresses.into_iter().map(last_byte).collect()
     }

@@ -82,13 +82,14 @@ fn other_members(shared: &SharedState) -> Vec<(ServerId, bool)> {
 
 /// Lists the addresses of a member's processes that are not those of its line.
 fn elsewhere(link: &LinkState, own_addresses: &[IpAddr]) -> Option<String> {
-    let foreign = link.processes.iter().filter(|address| !own_addresses.contains(address));
+    let foreign =
+        link.processes.addresses.iter().filter(|address| !own_addresses.contains(address));
     let foreign: BTreeSet<String> = foreign.map(IpAddr::to_string).collect();
     (!foreign.is_empty()).then(|| Vec::from_iter(foreign).join(" and "))
 }
 
 fn describe_clones(member: ServerId, link: &LinkState, own_addresses: &[IpAddr]) -> Option<String> {
-    let first = link.processes.first().filter(|_| link.processes.len() > 1)?;
+    let [first, _, ..] = link.processes.addresses[..] else { return None };
     let place = elsewhere(link, own_addresses).unwrap_or_else(|| first.to_string());
     Some(format!("two replicas have the ID {member}: stop the clone at {place}"))
 }
@@ -105,10 +106,15 @@ fn describe(
         (Err(reason), true, None) => {
             format!("runs, but its quorum port is unreachable ({reason}): check the firewall")
         }
-        (Err(reason), true, Some(place)) => format!(
-            "connects from {place}, but its quorum port is unreachable ({reason}): if that \
-             machine is a clone, stop it"
-        ),
+        (Err(reason), true, Some(place)) => {
+            // Behind NAT, a healthy member also connects from another address than its own.
+            let other_cause =
+                if link.processes.had_rival { "" } else { ", or else check the firewall" };
+            format!(
+                "connects from {place}, but its quorum port is unreachable ({reason}): stop that \
+                 machine if it is a clone{other_cause}"
+            )
+        }
         (Err(_), false, _) => "is unreachable from here".into(),
     })
 }
