@@ -102,7 +102,9 @@ impl Driver {
 
     /// Refuses like Zab, so that the restart after [`Effect::Halt`] does not drop what it has saved.
     fn truncate_log(&mut self, ticket: DiskTicket, zxid: Zxid) -> CoreResult {
-        if let Some(committed) = self.disk.committed_after(zxid) {
+        // An observer has no say, for example after a voter's `repair --accept-rollback`.
+        let votes = self.zab.quorum().is_voter(self.shared.config.server_id);
+        if let Some(committed) = self.disk.committed_after(zxid).filter(|_| votes) {
             return Err(outvoted(&format!(
                 "the leader sent TRUNC to {zxid}, which contradicts the local log: last committed \
                  {committed}"
