@@ -54,8 +54,8 @@ impl Failure {
             Error::NoServer { attempts, .. }
                 if attempts.iter().any(|(_, reason)| reason.ends_with("closed the connection")) =>
             {
-                " (a server runs there, but may have reached maxClientCnxns, maxCnxns or \
-                 maxSessionsPerAddress: see its log)"
+                " (the server may have reached maxClientCnxns, maxCnxns or maxSessionsPerAddress: \
+                 see its log; or a proxy there has no server behind it)"
             }
             // These reasons contain the fix.
             Error::NoServer { attempts, .. }
