@@ -48,8 +48,13 @@ impl Sightings {
         let Sighting { instance, address, is_admitted } = sighting;
         let processes = self.0.entry(peer).or_default();
         let known = processes.extract_if(.., |process| process.instance == instance).last();
-        if is_admitted {
-            processes.iter_mut().for_each(|process| process.has_link = false);
+        if let Some(linked) = processes.iter_mut().find(|process| process.has_link) {
+            // A process is rejected only while another has the link.
+            if is_admitted {
+                linked.has_link = false;
+            } else {
+                linked.last_seen = now;
+            }
         }
         if processes.len() == PROCESSES_MAX {
             processes.remove(0);

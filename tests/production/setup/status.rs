@@ -3,8 +3,10 @@
 use super::machines::Machines;
 use super::running::{ADMIN, joined};
 
+/// Waits until both peers of the cloned replica have a warning.
 fn status_says(machines: &Machines, text: &str) {
-    let script = format!("! {ADMIN} ensemble status --strict > out && grep -F \"{text}\" out");
+    let script =
+        format!("! {ADMIN} ensemble status --strict > out && grep -cF '{text}' out | grep -x 2");
     machines.until("admin", &script);
 }
 
