@@ -42,6 +42,7 @@ const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// Runs the program and returns its exit status. It also runs as `mount.znodefs` for mount(8), and
 /// starts itself as guard and as replay helper.
 pub fn run(arguments: Vec<OsString>) -> ExitCode {
+    crate::kernel::mutex::order::abort_on_violation();
     if guard::ROLE.is_selected(&arguments) {
         return guard::run(&arguments);
     }

@@ -245,10 +245,11 @@ impl Drop for Mount {
             // A killed process leaves a dead mount by design.
             return self.reaper.reap();
         }
-        // The panic may have ended only a task, which no assertion of the test depends on.
+        // It may have happened after the test's last assertion.
         let log = self.process.log_text();
         if let Some(line) = log.lines().find(|line| line.contains("lock order violated")) {
-            assert!(std::thread::panicking(), "{line}");
+            self.reaper.reap();
+            return assert!(std::thread::panicking(), "{line}");
         }
         let ended = status.is_some();
         let left = wait_for(STOP_LIMIT, || self.table_entry().is_none().then_some(())).is_none();

@@ -51,6 +51,12 @@ order! {
     Leaf,
 }
 
+/// Makes a violation abort the process. After a panic of the FUSE thread, programs would hang.
+pub(crate) fn abort_on_violation() {
+    #[cfg(debug_assertions)]
+    checked::ABORTS.store(true, std::sync::atomic::Ordering::Relaxed);
+}
+
 /// Counts a mutex as held by this thread, until the drop. It is empty in a release.
 pub(super) struct Held(#[cfg(debug_assertions)] Option<u8>);
 
@@ -73,14 +79,18 @@ impl Held {
 #[cfg(debug_assertions)]
 mod checked {
     use std::cell::Cell;
+    use std::io::Write;
     use std::panic::Location;
     use std::sync::LazyLock;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::{Held, Position};
 
     /// The quick start runs the build of the tests, without this variable.
     static IS_ON: LazyLock<bool> =
         LazyLock::new(|| cfg!(test) || std::env::var_os("ZNODEFS_CHECK_LOCKS").is_some());
+
+    pub(super) static ABORTS: AtomicBool = AtomicBool::new(false);
 
     /// The type that a mutex protects, and where it was locked.
     type Locking = (&'static str, &'static Location<'static>);
@@ -100,11 +110,15 @@ mod checked {
         let place = Location::caller();
         let later = HELD.with(|held| held[position.into()..].iter().find_map(Cell::get));
         if let Some((outer, outer_place)) = later {
-            panic!(
+            let report = format!(
                 "lock order violated: {place} locks {name}, while this thread holds {outer} from \
                  {outer_place} (see {})",
                 file!()
             );
+            assert!(ABORTS.load(Ordering::Relaxed), "{report}");
+            // The log's queue would not be written in time.
+            let _ = writeln!(std::io::stderr(), "{report}");
+            std::process::abort();
         }
         HELD.with(|held| held[usize::from(position)].set(Some((name, place))));
         Some(position)
