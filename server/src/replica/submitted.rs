@@ -1,5 +1,5 @@
 //! The requests of this replica's clients that wait for an answer, in order for each connection:
-//! those that become transactions, and those that are [held](held) for a `sync` or a leader. No I/O.
+//! those that become transactions, and those that are [held] for a `sync` or a leader. No I/O.
 
 mod held;
 
