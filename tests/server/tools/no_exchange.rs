@@ -8,11 +8,12 @@ use crate::recover::serve_again;
 const ZNODED: &str =
     "strace -f -o /dev/null -e trace=renameat2 -e inject=renameat2:error=EINVAL \"$ZNODED\"";
 
-/// Returns a stopped replica that has `path`, with its log in a directory whose name needs quotes.
-fn stopped_with(path: &str, directory: &Directory) -> (Ensemble, Shell) {
+/// Returns a stopped replica that has `paths`, with its log in a directory whose name needs quotes.
+fn stopped_with(paths: &[&str], directory: &Directory) -> (Ensemble, Shell) {
     let log = directory.subdirectory("the log's $place");
     let mut ensemble = Ensemble::start_with(1, 0, &format!("dataLogDir={}\n", log.display()));
-    WireClient::connect(&ensemble.address(1)).create(path, None);
+    let mut client = WireClient::connect(&ensemble.address(1));
+    paths.iter().for_each(|path| client.create(path, None));
     ensemble.stop(1);
     let shell = Shell::new(directory)
         .variable("ZNODED", binary("znoded").display())
@@ -30,7 +31,7 @@ fn follow_remedy(shell: &Shell, command: &str) {
 #[test]
 fn recover_prints_the_command_that_completes_it() {
     let directory = Directory::new();
-    let (mut ensemble, shell) = stopped_with("/kept", &directory);
+    let (mut ensemble, shell) = stopped_with(&["/kept"], &directory);
     follow_remedy(&shell, "recover --yes $DATA");
     serve_again(&mut ensemble, "/kept");
 }
@@ -38,12 +39,13 @@ fn recover_prints_the_command_that_completes_it() {
 #[test]
 fn restore_works_once_the_displaced_data_was_moved_by_hand() {
     let directory = Directory::new();
-    let (_lost, shell) = stopped_with("/saved", &directory);
+    let (_lost, shell) = stopped_with(&["/saved"], &directory);
     shell.sh("$ZNODED backup $DATA backup").ok();
     let backup = directory.join("backup");
 
     let directory = Directory::new();
-    let (mut ensemble, shell) = stopped_with("/unrelated", &directory);
+    // Its znodes could look older than the backup, since both ensembles may begin in one epoch.
+    let (mut ensemble, shell) = stopped_with(&[], &directory);
     let restore = format!("restore --displace --id 1 {} $DATA", backup.display());
     follow_remedy(&shell, &restore);
     shell.sh(&format!("{ZNODED} {restore}")).ok();
