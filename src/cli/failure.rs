@@ -141,7 +141,7 @@ pub fn no_node_hint(path: &str, code: ErrorCode) -> Option<String> {
         .then(|| format!("use 'znode create {}' to create it", shell_word(path)))
 }
 
-/// Names the limit behind `QuotaExceeded`, where the request shows that it is no quota.
+/// Names the limit behind `QuotaExceeded`, if the request shows that it is not a quota.
 fn limit_hint(error: &Error) -> Option<String> {
     use OpCode::{AddWatch, Exists, GetChildren, GetChildren2, GetData, SetWatches, SetWatches2};
     let Error::Service { code: ErrorCode::QuotaExceeded, operation, .. } = error else {

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_is_no_clone() {
+    fn a_restart_is_not_a_clone() {
         assert_eq!(running(&[(0, 1, true), (9, 2, true)], true, 11), [2]);
         assert_eq!(running(&[(0, 1, true), (9, 2, true)], false, 11), [0_u8; 0]);
         // The old process had dialled before it ended.

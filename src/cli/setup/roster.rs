@@ -187,7 +187,7 @@ impl Roster {
         self.members = members;
     }
 
-    /// Returns the members that are none of the hosts. Another copy of the directory has added them.
+    /// Returns the members that match no host. Another copy of the directory has added them.
     pub fn unlisted(&self) -> impl Iterator<Item = &Member> {
         self.members.0.iter().filter(|member| !self.hosts.iter().any(|host| host.is(member)))
     }

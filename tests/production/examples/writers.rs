@@ -114,7 +114,7 @@ fn kill_at_random(fleet: &Fleet, writer: &Writer, kills: u64) -> Duration {
         } else {
             victim.kill_all();
         }
-        // A run that waits for the lock of a killed client is no measure.
+        // A run that waits for the lock of a killed client is not representative.
         span = trial.check("a kill").min(2 * span);
     }
     span

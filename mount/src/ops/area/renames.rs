@@ -72,7 +72,7 @@ pub(crate) async fn note_renamed(fs: &Filesystem, thread: u32, to: Dentry<'_>, m
     }
 }
 
-/// Returns a file of this mount in a lock area that has no PID, and so is no lock.
+/// Returns a file of this mount in a lock area that has no PID, and so is not a lock.
 pub(crate) fn ephemeral_data(fs: &Filesystem, inode: u64) -> Option<Box<Inode>> {
     possible_lock(fs, inode).filter(|file| {
         let Znode { stat, acl, .. } = &file.znode;

@@ -18,7 +18,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 
 /// The purpose of a connection.
 pub(super) enum Handshake {
-    /// The connection contains a four-letter word with this argument.
+    /// The connection contains a four-letter word.
     Word(Query),
     /// The ConnectRequest was passed to the core.
     Connecting,

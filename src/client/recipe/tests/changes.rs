@@ -283,7 +283,7 @@ async fn unreadable_znodes_are_left_out_until_they_become_readable() {
     server.expire();
     assert_eq!(lines(&mut server, &mut changes).await, ["disconnected", "renewed 0"]);
 
-    // The event has a later zxid than the stat, which within a session is no restore.
+    // The event has a later zxid than the stat. Within a session, that does not mean a restore.
     server.tree.at("/t/hidden").acl = Acl::open();
     server.tree.zxid.0 += 1;
     server.tree.notify(EventType::NodeCreated, "/t/hidden");
