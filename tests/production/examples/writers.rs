@@ -121,13 +121,16 @@ fn kill_at_random(fleet: &Fleet, writer: &Writer, kills: u64) -> Duration {
 }
 
 fn disturb_each_command(fleet: &Fleet, writer: &Writer) {
+    let disturb = |fault: &str, prelude: &str| {
+        let mut trial = Trial::prepare(fleet, writer);
+        trial.start(FAULTY, prelude);
+        trial.check(fault);
+    };
     for command in COMMANDS.iter().filter(|name| writer.script.contains(&format!("{name} "))) {
-        for (fault, body) in [("a kill at", "kill -KILL 0"), ("a failure of", "return 1")] {
-            let mut trial = Trial::prepare(fleet, writer);
-            trial.start(FAULTY, &format!("{command}() {{ {body}; }}"));
-            trial.check(&format!("{fault} {command}"));
-        }
+        disturb(&format!("a kill at {command}"), &format!("{command}() {{ kill -KILL 0; }}"));
+        disturb(&format!("a failure of {command}"), &format!("{command}() {{ return 1; }}"));
     }
+    disturb("a failure of each write", r#"echo() { [ -p /dev/stdout ] && builtin echo "$@"; }"#);
 }
 
 /// Starts all writers on both hosts, for one fault of the network, and returns at its moment.
@@ -195,7 +198,8 @@ fn a_counter_with_versions_or_the_library_stays_exact() {
 fn files_are_published_in_one_piece() {
     let replace = through(&script("docs/mount.md", "Replace a file safely"), "mv ");
     let store = script("docs/mount.md", "Check that a write was stored");
-    let release = through(&script("docs/mount.md", "Publish several files at once"), "mv -T");
+    let build = r"mkdir ~/build; printf 'db2\n' > ~/build/host; printf '6432\n' > ~/build/port";
+    let release = format!("{build}\n{}", script("docs/mount.md", "Publish several files at once"));
     let release = ["v2", "db2", "build"]
         .iter()
         .fold(release, |script, name| script.replace(name, &format!("{name}-{{n}}")));
