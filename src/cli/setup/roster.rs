@@ -135,11 +135,6 @@ impl Roster {
         })
     }
 
-    /// Returns whether keys of this name were revoked, which need not have been those of a host.
-    pub fn has_revoked(&self, name: &HostName) -> bool {
-        self.generations.contains_key(&name.subject())
-    }
-
     /// Returns the generation of a host's next key.
     pub fn generation(&self, name: &HostName) -> u64 {
         let first = self.hosts.first().map_or(0, |host| host.identity.generation);
@@ -214,8 +209,8 @@ impl Roster {
             return Ok(None);
         };
         Err(format!(
-            "{name} is not a member: server.{} is {}, which another copy of the directory has \
-             added; nothing was changed (name a member in --replace, or leave it out)",
+            "{name} is not a member: server.{} is {}, which another copy of the directory may \
+             have added; nothing was changed (name a member in --replace, or leave it out)",
             other.server_id,
             name_of(other)
         ))

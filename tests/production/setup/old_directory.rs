@@ -42,7 +42,8 @@ fn a_voter_that_the_directory_lacks_is_named_and_gets_a_new_key() {
     }
 
     let script = format!(
-        "{remedy}; ssh zk4 znode ensemble join - < old/zk4.bundle; znode ensemble renew old
+        "{remedy} | grep 'stored member'
+        ssh zk4 znode ensemble join - < old/zk4.bundle; znode ensemble renew old
         for h in zk1 zk2 zk4; do ssh $h znode ensemble join - < old/$h.bundle; done
         ssh zk4 systemctl restart znoded; znode ensemble hosts old | grep 'zk4 .* valid'"
     );
@@ -58,10 +59,12 @@ fn a_voter_that_the_directory_lacks_can_be_replaced() {
     let Some(machines) = after_a_replacement() else { return };
     machines.sh("admin", "znode ensemble revoke old --again").ok();
     machines.sh("admin", "znode ensemble revoke old zk4").fails("--replace zk4");
+    machines.sh("admin", "znode ensemble revoke old zk44").ok();
+    machines.sh("admin", "znode ensemble add old zk7 --replica --replace zk44").fails("unknown");
+
     let replaced = machines.sh("admin", &add_replica("old", "zk7", "--replace zk4"));
     assert!(!replaced.stderr.contains("spelling"), "{replaced:?}");
     replaced.ok();
-    machines.sh("admin", "znode ensemble add old zk7 --replica --replace zk4").ok();
     assert_voters(&machines, "zk1,zk2,zk7");
     machines.sh("zk4", "znode -s zk1:2281 ls /").fails("revoked");
 }
@@ -79,7 +82,8 @@ fn a_replacement_spares_the_member_that_has_only_the_id_of_the_named_host() {
     machines.sh("admin", "cmp old/hosts.json before").ok();
     assert_voters(&machines, "zk1,zk2,zk4");
 
-    machines.sh("admin", "znode ensemble revoke old --again").ok();
+    let learned = machines.sh("admin", "znode ensemble revoke old --again");
+    learned.ends_saying(0, &["unless it is the machine zk6"]);
     machines.sh("admin", "znode ensemble hosts old | grep 'zk6 .* no vote'").ok();
     let remedy = "znode ensemble add DIR zk4 --replica";
     machines.sh("admin", "znode ensemble revoke old zk6").fails(remedy);
@@ -88,4 +92,17 @@ fn a_replacement_spares_the_member_that_has_only_the_id_of_the_named_host() {
     machines.sh("admin", "znode ensemble revoke old zk6").ok();
     machines.sh("admin", "znode ensemble add old zk7 --replica --replace zk4").ok();
     assert_voters(&machines, "zk1,zk2,zk7");
+}
+
+#[test]
+fn a_stored_member_that_has_left_is_added_after_an_update() {
+    let Some(machines) = after_a_replacement() else { return };
+    let update = "znode ensemble revoke DIR --again";
+    machines.sh("admin", &update.replace("DIR", "old")).ok();
+    machines.sh("admin", &format!("{ADMIN} reconfig --remove 4")).ok();
+
+    let add = "znode ensemble add old zk4 --replica --replace zk2";
+    machines.sh("admin", add).fails(update);
+    machines.sh("admin", &update.replace("DIR", "old")).ok();
+    assert!(machines.sh("admin", add).ok().contains("repeat this command to give it a vote"));
 }

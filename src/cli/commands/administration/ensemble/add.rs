@@ -19,6 +19,10 @@ use crate::cli::setup::host_name::HostName;
 use crate::cli::setup::machine;
 use crate::cli::setup::roster::{Host, Roster, has_name, name_of};
 
+/// Without a connection, only the members that were last stored are known.
+const IF_OUTDATED: &str =
+    "if it has left, run 'znode ensemble revoke DIR --again' and add it again";
+
 /// Create the bundle of another host; without options, it may only read
 ///
 /// Works offline, and changes no ACL. A new replica has no vote at first: repeat the command after
@@ -118,13 +122,13 @@ impl AddCommand {
     fn check_replace(&self, roster: &mut Roster) -> Result<(), Failure> {
         let Some(name) = &self.replace else { return Ok(()) };
         if roster.unlisted().any(|member| has_name(member, &self.host)) {
-            let message = format!("{} is a member already (leave out --replace)", self.host);
-            return Err(Failure::failed(message));
+            return Err(Failure::failed(format!(
+                "{} is a stored member (leave out --replace; {IF_OUTDATED})",
+                self.host
+            )));
         }
         let is_member = roster.members.0.iter().any(|member| has_name(member, name));
-        // A repeated command has revoked a member that the directory never listed.
-        let is_done = roster.named(name).is_err() && roster.has_revoked(name);
-        if !is_member && !is_done && roster.named(name)?.server_id.is_none() {
+        if !is_member && roster.named(name)?.server_id.is_none() {
             return Err(Failure::failed(format!("cannot replace {name}: it is not a replica")));
         }
         if *name == self.host {
@@ -138,9 +142,13 @@ impl AddCommand {
     fn issue(&self, directory: &mut Directory) -> Result<(), Failure> {
         let role = self.role();
         directory.issue(&self.host, role, &self.groups, self.lifetime.validity())?;
-        let needs_vote = self.replica && !directory.roster.adopt(&self.host)?;
+        let is_adopted = self.replica && directory.roster.adopt(&self.host)?;
         directory.save()?;
-        let then = if needs_vote { ", then repeat this command to give it a vote" } else { "" };
+        let then = match (self.replica, is_adopted) {
+            (true, true) => &format!(" (it keeps the ID of a stored member; {IF_OUTDATED})"),
+            (true, false) => ", then repeat this command to give it a vote",
+            (false, _) => "",
+        };
         say(format!("added the {} {}. Install its bundle{then}:", role.name(), self.host))?;
         say_join(directory, &self.host)
     }

@@ -63,9 +63,14 @@ pub fn warn_of_unlisted(directory: &Directory) {
     let path = shell_word(&directory.path().to_string_lossy());
     for member in directory.roster.unlisted() {
         let (id, name) = (member.server_id, shell_word(name_of(member)));
+        // Without hostname verification, a host may vote under another address.
+        let same_id = directory.roster.admitted().find(|host| host.server_id == Some(id.byte()));
+        let unless =
+            same_id.map(|host| format!("unless it is the machine {}, ", host.identity.name));
+        let unless = unless.unwrap_or_default();
         print_message(&format!(
             "warning: {name} is server.{id} of the ensemble, but missing in {path}, so it gets no \
-             new bundle (run 'znode ensemble add {path} {name} --replica', and install that bundle)"
+             new bundle ({unless}run 'znode ensemble add {path} {name} --replica', and install that bundle)"
         ));
     }
 }
