@@ -102,11 +102,15 @@ pub async fn find(client: &Client, top: &str) -> Result<Locks, (String, Error)> 
 }
 
 /// Returns whether a znode may hold a lock or wait for one. Only its data and ACL tell for sure.
-/// kazoo's contenders can be persistent.
 pub fn may_be_claim(znode: &str, stat: &Stat) -> bool {
+    stat.ephemeral_owner.0 != 0 || may_persist(znode)
+}
+
+/// Returns whether a znode is named like a contender of kazoo, which can be persistent.
+fn may_persist(znode: &str) -> bool {
     // The queue of a file lock has the name of its file.
     let is_queue = path::parent(znode) == Some(LOCKS_PATH);
-    stat.ephemeral_owner.0 != 0 || !is_queue && Contender::parse(path::name(znode)).is_some()
+    !is_queue && Contender::parse(path::name(znode)).is_some()
 }
 
 /// Parses the name of a contender of znodefs, kazoo or Curator.

@@ -112,6 +112,7 @@ fn persistent_znodes_that_no_client_takes_for_contenders_hold_nothing() {
     service.sh("znode create -p /c/_c_x-lock-0 data; znode create -p /znodefs/locks/%2Fx__lock__0000000001").ok();
     let listed = service.sh("znode locks --json");
     assert_eq!(listed.output(), "");
+    service.sh("znode locks --break /c").ends_saying(1, &["no lock is held"]);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use znodefs::wire::{Request, condition};
 use znodefs::{ErrorCode, metadata, path};
 
 use super::place::{Found, queue_of_file};
-use super::{Claim, LockKind, in_order, read_claims};
+use super::{Claim, LockKind, in_order, may_persist, read_claims};
 use crate::cli::tree::{if_exists, pipeline};
 
 /// How often to try, while a holder changes the files in its lock directory.
@@ -57,7 +57,8 @@ pub async fn holders(client: &Client, lock: &str) -> Result<Holders, Error> {
     let created = found.as_ref().map(|found| found.stat.czxid);
     claims.retain(|claim| claim.holds && claim.path == lock);
     let persistent = claims.extract_if(.., |claim| claim.session.0 == 0);
-    let persistent = persistent.filter(is_contender).map(|claim| claim.znode).collect();
+    let persistent =
+        persistent.map(|claim| claim.znode).filter(|znode| may_persist(znode)).collect();
     claims.retain(|claim| is_contender(claim) || Some(claim.czxid) == created);
     claims.extend(found.and_then(|found| ttl_lock(lock, &found)));
     // A file under `flock` stays, even if it was created like a lock file, as `cp` does.
