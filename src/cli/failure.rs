@@ -55,7 +55,7 @@ impl Failure {
                 if attempts.iter().any(|(_, reason)| reason.ends_with("closed the connection")) =>
             {
                 " (the server may have reached maxClientCnxns, maxCnxns or maxSessionsPerAddress: \
-                 see its log; or a proxy there has no server behind it)"
+                 see its log; or that address leads to no client port: check --servers)"
             }
             // These reasons contain the fix.
             Error::NoServer { attempts, .. }

@@ -47,6 +47,8 @@ fn a_second_client_is_told(shell: &Shell, limit: &str) {
     first.wait_for("up");
     let said = shell.sh("znode --connect-timeout 1s ls /").fails(limit);
     assert!(!said.contains("is a server running"), "{said}");
+    // A quorum port closes such a connection too.
+    assert!(said.contains("TLS") || said.contains("--servers"), "{said}");
     if limit != "maxSessionsPerAddress" {
         let said = shell.sh("znode ensemble status").output();
         assert!(said.contains(limit), "{said}");
