@@ -301,8 +301,8 @@ impl Driver {
 fn outvoted(detail: &str) -> FatalError {
     FatalError::Diverged(format!(
         "the other replicas have lost committed transactions, for example by returning to old \
-         snapshots of their machines: {detail} (this replica keeps its data: see 'A majority with \
-         old data' in docs/backup.md)"
+         snapshots of their machines: {detail} (a voter keeps its data, and an observer drops it \
+         at its next start: see 'A majority with old data' in docs/backup.md)"
     ))
 }
 
