@@ -31,8 +31,8 @@ struct Process {
 pub(crate) struct Running {
     /// There are several only if they have run side by side.
     pub addresses: Vec<IpAddr>,
-    /// Whether one of them has run beside another, which may have ended.
-    pub had_rival: bool,
+    /// Whether one of them has appeared beside an earlier one, which may have ended.
+    pub has_newcomer: bool,
 }
 
 /// A handshake with a peer.
@@ -85,8 +85,11 @@ impl Sightings {
         let running = recent
             .clone()
             .filter(|one| is_connected(one) || recent.clone().any(|other| overlap(one, other)));
+        let is_newcomer = |one: &Process| {
+            all.clone().any(|other| other.first_seen < one.first_seen && overlap(one, other))
+        };
         Running {
-            had_rival: running.clone().any(|one| all.clone().any(|other| overlap(one, other))),
+            has_newcomer: running.clone().any(is_newcomer),
             addresses: running.map(|process| process.address).collect(),
         }
     }
@@ -98,15 +101,19 @@ mod tests {
 
     const PEER: ServerId = ServerId(3);
 
-    /// Returns the hosts that run at `now`, after handshakes of (second, host, is admitted).
-    fn running(handshakes: &[(u64, u8, bool)], is_linked: bool, now: u64) -> Vec<u8> {
+    /// Returns what is known at `now`, after handshakes of (second, host, is admitted).
+    fn after(handshakes: &[(u64, u8, bool)], is_linked: bool, now: u64) -> Running {
         let mut sightings = Sightings::default();
         for &(second, host, is_admitted) in handshakes {
             let address = IpAddr::from([10, 0, 0, host]);
             let sighting = Sighting { instance: host.into(), address, is_admitted };
             sightings.add(PEER, sighting, Duration::from_secs(second));
         }
-        let addresses = sightings.running(PEER, is_linked, Duration::from_secs(now)).addresses;
+        sightings.running(PEER, is_linked, Duration::from_secs(now))
+    }
+
+    fn running(handshakes: &[(u64, u8, bool)], is_linked: bool, now: u64) -> Vec<u8> {
+        let addresses = after(handshakes, is_linked, now).addresses;
         let last_byte = |address| if let IpAddr::V4(v4) = address { v4.octets()[3] } else { 0 };
         addresses.into_iter().map(last_byte).collect()
     }
@@ -127,6 +134,13 @@ mod tests {
         let handshakes = [(0, 1, true), (9, 2, true), (9, 1, true), (99, 2, false)];
         assert_eq!(running(&handshakes, true, 100), [1, 2]);
         assert_eq!(running(&handshakes, true, 105), [1]);
+    }
+
+    #[test]
+    fn only_the_later_of_two_rivals_stays_suspect() {
+        let rivals = [(0, 1, true), (9, 2, false), (12, 2, false)];
+        assert!(!after(&rivals, true, 60).has_newcomer);
+        assert!(after(&[&rivals[..], &[(13, 2, true)]].concat(), true, 60).has_newcomer);
     }
 
     #[test]

@@ -109,7 +109,7 @@ fn describe(
         (Err(reason), true, Some(place)) => {
             // Behind NAT, a healthy member also connects from another address than its own.
             let other_cause =
-                if link.processes.had_rival { "" } else { ", or else check the firewall" };
+                if link.processes.has_newcomer { "" } else { ", or else check the firewall" };
             format!(
                 "connects from {place}, but its quorum port is unreachable ({reason}): stop that \
                  machine if it is a clone{other_cause}"
