@@ -64,6 +64,24 @@ fn watchers_end_up_with_the_newest_value() {
 }
 
 #[test]
+fn a_watcher_of_modify_follows_a_link_that_is_switched_in_an_outage() {
+    let fleet = Fleet::start();
+    let switch = |name: &str| {
+        let publish = format!("echo {name} > {name}; ln -s ../{name} new; mv -T new app/config");
+        fleet.ok(HEALTHY, &format!("mkdir -p app; {publish}"));
+    };
+    switch("first");
+    fleet.ok(FAULTY, "");
+    let [script, _] = reload_loops();
+    let watcher = fleet.run(FAULTY, &script.replace("-e ", "-e modify,"));
+    // It reads after each of the two messages of inotifywait.
+    watcher.wait_for("first\nfirst\n");
+
+    fleet.outage(|| (), |()| switch("second"));
+    watcher.wait_for("second");
+}
+
+#[test]
 fn a_watcher_that_gives_up_reports_that() {
     let fleet = Fleet::start();
     publish(&fleet);
