@@ -5,6 +5,9 @@
 //! nothing in this process: a signal can cancel it, fences apply when it runs, and the kernel can
 //! send it again to a successor. A close cannot be cancelled: it stays in the
 //! [queue](crate::files::close_queue), for which later calls wait in the same way.
+//!
+//! A creation whose lock is in doubt is safe to retry only in this process, which takes that lock
+//! back. A successor would answer EEXIST, so a take-over makes such a call time out.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -45,8 +48,12 @@ pub(crate) struct Waiters {
     /// Notified after `FUSE_NOTIFY_RESEND` has requeued the waiting calls in the kernel. Their
     /// tasks then end without a reply.
     pub recalled: Notify,
+    /// Notified to make the calls of `in_doubt` time out.
+    doubts_dropped: Notify,
     /// The calls whose callers are blocked.
     waiting: Inodes,
+    /// Those of them that may have created a lock in an earlier attempt.
+    in_doubt: Inodes,
     /// The closes that still wait to commit, although the kernel has already received their reply.
     detached: Inodes,
     /// The directories that the kernel has locked for a pending call.
@@ -69,6 +76,12 @@ impl Waiters {
 
     pub(crate) fn count(&self) -> usize {
         self.waiting.0.lock().len()
+    }
+
+    /// Makes the waiting calls time out whose locks are in doubt. Returns whether there are any.
+    pub(super) fn time_out_doubts(&self) -> bool {
+        self.doubts_dropped.notify_waiters();
+        !self.in_doubt.0.lock().is_empty()
     }
 }
 
@@ -153,6 +166,15 @@ pub(super) struct PendingCall<'a> {
     ticket: Ticket,
     /// The place in the close queue, if the call is a close that has one.
     pub close: Option<QueuedClose<'a>>,
+}
+
+/// What has happened to a call before it waits. A call only moves down this list.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum History {
+    New,
+    TimedOut,
+    /// An attempt that has timed out may have created a lock.
+    LockInDoubt,
 }
 
 /// The result of running a call once.
@@ -283,16 +305,19 @@ impl<'a> PendingCall<'a> {
     }
 
     /// Waits for a server and for earlier closes, unless the caller gives up.
-    pub(super) async fn wait(&self, is_retry: bool) -> Result<(), Errno> {
+    pub(super) async fn wait(&self, history: History) -> Result<(), Errno> {
         let waiters = &self.router.waiters;
         let is_answered = self.close.as_ref().is_some_and(QueuedClose::is_answered);
         let _listed =
             if is_answered { &waiters.detached } else { &waiters.waiting }.add(self.inode);
         let has_caller = !is_answered && !matches!(self.call, Call::Release(_));
+        let is_in_doubt = history == History::LockInDoubt;
+        let _in_doubt = is_in_doubt.then(|| waiters.in_doubt.add(self.inode));
         tokio::select! {
             biased;
-            () = self.wait_for_turn(is_retry) => Ok(()),
+            () = self.wait_for_turn(history != History::New) => Ok(()),
             errno = self.wait_aborted(), if has_caller => Err(errno),
+            () = waiters.doubts_dropped.notified(), if is_in_doubt => Err(Errno::ETIMEDOUT),
         }
     }
 

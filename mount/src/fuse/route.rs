@@ -11,7 +11,7 @@ use znodefs::client::Operations;
 
 use super::call::{Answer, Call, Space};
 use super::gate::Gate;
-use super::hard_mount::{CallOutcome, PendingCall, Waiters};
+use super::hard_mount::{CallOutcome, History, PendingCall, Waiters};
 use super::interruption::{ProcSignals, Signals};
 use super::reply::Reply;
 use super::status::{self, Status};
@@ -224,14 +224,14 @@ async fn run_attempts(
     mut recalled: Pin<&mut Notified<'_>>,
     reply: &mut Option<impl FnOnce(Result<Answer, Errno>)>,
 ) -> CallEnd {
-    let mut is_retry = false;
+    let mut history = History::New;
     loop {
         let has_reply = reply.is_some();
         if must_wait {
             let waited = tokio::select! {
                 biased;
                 () = &mut recalled, if has_reply => return CallEnd::Recalled,
-                waited = Box::pin(request.wait(is_retry)) => waited,
+                waited = Box::pin(request.wait(history)) => waited,
             };
             if let Err(errno) = waited {
                 interrupt(request, reply, errno).await;
@@ -261,7 +261,9 @@ async fn run_attempts(
             return CallEnd::Answered(answer, progress.clone());
         }
         must_wait = true;
-        is_retry = true;
+        // A call that was interrupted has failed too, but then it has no reply left.
+        let is_in_doubt = progress.has_failed() && reply.is_some();
+        history = history.max(if is_in_doubt { History::LockInDoubt } else { History::TimedOut });
     }
 }
 

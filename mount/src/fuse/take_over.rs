@@ -68,8 +68,12 @@ impl Served {
     }
 
     /// Requeues all pending requests in the kernel, for whichever process reads the device next.
-    /// The FUSE thread must be stopped, and [`Served::only_waits`] must be true.
+    /// The FUSE thread must be stopped, and [`Served::only_waits`] must be true. Calls that no
+    /// successor can retry get their replies first, and the others then need a second recall.
     pub(crate) fn recall(&self) -> io::Result<()> {
+        if self.router.waiters.time_out_doubts() {
+            return Ok(());
+        }
         super::notify::resend(&self.device)?;
         self.router.waiters.recalled.notify_waiters();
         Ok(())

@@ -185,6 +185,21 @@ fn with_hard_a_lock_is_taken_after_a_long_outage() {
     }
 }
 
+#[test]
+fn with_hard_a_take_over_makes_a_creation_in_doubt_time_out() {
+    let server = &Znoded::start();
+    let options = "hard,timeout=4s";
+    let mut host = Host::new(server, 0, options, ":");
+    host.proxy.sever(AfterMulti("/job"));
+    let script = host.start(r#"! error=$(mkdir job@pid=$$ 2>&1) && echo "${error##*: }""#);
+    wait_until("the attempt times out", SOON, || host.problems().contains("may have taken"));
+
+    host.mount.take_over(&["-o", options, host.proxy.address()]);
+    host.proxy.mend();
+
+    script.wait_for("Connection timed out");
+}
+
 /// Kills a command whose change has no reply yet, and then ends the outage. With an even `number`
 /// the reply is lost, and otherwise the request.
 fn kill(server: &dyn Server, number: usize, prepare: &str, command: &str) -> Host {
