@@ -66,7 +66,7 @@ fn watchers_end_up_with_the_newest_value() {
 }
 
 #[test]
-fn a_watcher_of_modify_follows_a_link_that_is_switched_in_an_outage() {
+fn a_reload_loop_follows_a_link_that_is_switched_in_an_outage() {
     let fleet = Fleet::start();
     let switch = |name: &str| {
         let publish = format!("echo {name} > {name}; ln -s ../{name} new; mv -T new app/config");
@@ -75,7 +75,7 @@ fn a_watcher_of_modify_follows_a_link_that_is_switched_in_an_outage() {
     switch("first");
     fleet.ok(FAULTY, "");
     let [script, _] = reload_loops();
-    let watcher = fleet.run(FAULTY, &script.replace("-e ", "-e modify,"));
+    let watcher = fleet.run(FAULTY, &script);
     // It reads after each of the two messages of inotifywait.
     watcher.wait_for("first\nfirst\n");
 
