@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use fuser::Errno;
 
-use super::World;
 use super::mutations::Mutation;
 use super::programs::{Mount, caller};
+use super::{Idle, World, finish, pass};
 
 /// The directory of the scripts.
 pub const SCRIPTS: &str = "/scripts";
@@ -22,6 +22,22 @@ const LOCK: &str = "/scripts/lock";
 
 /// How often a script asks for the lock.
 const ATTEMPTS_MAX: usize = 20;
+
+/// Runs a script that must not fail, and then lets the mounts come to rest.
+async fn run_round(
+    world: &Arc<World>,
+    idle: &Idle,
+    script: impl Future<Output = Result<(), Errno>> + Send + 'static,
+) {
+    let checker = world.clone();
+    let program = async move {
+        if let Err(errno) = script.await {
+            checker.violate("calls succeed with a server", format!("{errno:?}"));
+        }
+    };
+    finish(world, idle, vec![Box::pin(program)]).await;
+    pass(&world.clock, idle, || false).await;
+}
 
 impl World {
     pub async fn script(

@@ -8,11 +8,11 @@ use libc::{O_APPEND, O_CREAT, O_EXCL, O_TRUNC, O_WRONLY};
 use znodefs::recipe::LockMode;
 use znodefs_mount::harness::{Caller, lost_writes};
 
-use super::{SCRIPTS, areas};
+use super::{SCRIPTS, areas, run_round};
 use crate::mount::kernel::OpenFile;
 use crate::mount::kernel::processes::INIT;
 use crate::mount::programs::Mount;
-use crate::mount::{Idle, World, finish, pass};
+use crate::mount::{Idle, World};
 
 const ORDER: &str = "kept commits have the order of their closes, and precede later calls";
 const BEFORE_UNLOCK: &str = "a lock is released after the commits of its holder";
@@ -58,13 +58,7 @@ pub async fn run(world: &Arc<World>, idle: &Idle, mounts: &[Arc<Mount>]) {
             expires: world.random.one_in(2),
             is_hard: here.machine.filesystem().has("hard"),
         };
-        let program = async move {
-            if let Err(errno) = round.play().await {
-                round.world.violate("calls succeed with a server", format!("{errno:?}"));
-            }
-        };
-        finish(world, idle, vec![Box::pin(program)]).await;
-        pass(&world.clock, idle, || false).await;
+        run_round(world, idle, async move { round.play().await }).await;
     }
 }
 

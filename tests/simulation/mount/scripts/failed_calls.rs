@@ -11,13 +11,13 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode};
 use znodefs_mount::harness::{Caller, left_locks};
 
-use super::{SCRIPTS, areas};
+use super::{SCRIPTS, areas, run_round};
 use crate::mount::history::Node;
 use crate::mount::kernel::OpenFile;
 use crate::mount::kernel::processes::INIT;
 use crate::mount::mutations::Mutation;
 use crate::mount::programs::Mount;
-use crate::mount::{Idle, World, finish, pass};
+use crate::mount::{Idle, World};
 
 const NO_LOCK: &str = "no lock outlives a caller who was told of a failure, unless it is listed";
 const TAKEN_BACK: &str = "the lock of a failed creation is taken back";
@@ -80,13 +80,7 @@ pub async fn run(world: &Arc<World>, idle: &Idle, mounts: &[Arc<Mount>]) {
             is_killed: world.random.one_in(3),
             is_hard: here.machine.filesystem().has("hard"),
         };
-        let program = async move {
-            if let Err(errno) = round.play().await {
-                round.world.violate("calls succeed with a server", format!("{errno:?}"));
-            }
-        };
-        finish(world, idle, vec![Box::pin(program)]).await;
-        pass(&world.clock, idle, || false).await;
+        run_round(world, idle, async move { round.play().await }).await;
     }
 }
 
