@@ -162,9 +162,7 @@ fn processes() -> Vec<ProcessInfo> {
     if has_no_descendants() {
         return Vec::new();
     }
-    let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
-    let names = entries.flatten().map(|entry| entry.file_name());
-    let pids = names.filter_map(|name| name.to_str()?.parse::<i32>().ok());
+    let pids = numbers_in("/proc").into_iter();
     pids.filter_map(|pid| {
         // Fails if the process has exited since.
         let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
@@ -176,6 +174,12 @@ fn processes() -> Vec<ProcessInfo> {
         })
     })
     .collect()
+}
+
+/// Returns the numeric names in a directory of /proc, such as PIDs or descriptors.
+pub fn numbers_in(directory: &str) -> Vec<i32> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
 #[cfg(test)]

@@ -6,13 +6,10 @@ use std::os::fd::{AsRawFd, RawFd};
 
 use nix::unistd::Pid;
 
+use crate::cli::supervise::process_tree::numbers_in;
+
 /// From kcmp(2).
 const KCMP_FILE: libc::c_long = 0;
-
-fn numbers_in(directory: &str) -> Vec<i32> {
-    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
-}
 
 pub fn descriptors_of(process: Pid) -> Vec<RawFd> {
     numbers_in(&format!("/proc/{process}/fd"))
