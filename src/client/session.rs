@@ -125,7 +125,8 @@ pub(super) struct ClientSession<T> {
     /// The next or current handshake asks for a new session, in case its server is read-only. The
     /// present session is given up only if it is.
     is_probing: bool,
-    /// The server may belong to another ensemble, so its word cannot end the session.
+    /// The server may belong to another ensemble, so its refusal counts for nothing: it neither
+    /// ends the session nor starts a probe.
     pub(super) doubts_server: bool,
     /// No write of an earlier connection can still take effect.
     is_settled: bool,
@@ -567,7 +568,8 @@ impl<T> ClientSession<T> {
             return;
         }
         let was_attached = self.is_attached();
-        let was_refused = matches!(self.phase, SessionPhase::Handshaking { .. });
+        let was_refused =
+            matches!(self.phase, SessionPhase::Handshaking { .. }) && !self.doubts_server;
         self.phase = SessionPhase::Disconnected;
         if !self.is_global {
             self.session_id = SessionId(0);

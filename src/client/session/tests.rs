@@ -518,6 +518,30 @@ fn a_client_abandons_its_session_only_for_one_of_a_read_only_server() {
 }
 
 #[test]
+fn a_refusal_from_a_remembered_address_starts_no_probe() {
+    let mut client = Harness::new(|config| {
+        config.renew_session = true;
+        config.read_only = true;
+    });
+    client.connect();
+    client.lose_connection();
+    client.stream();
+    client.now += 6 * SECOND;
+
+    client.session.doubts_server = true;
+    client.greet();
+    assert!(client.answer_greeting(ConnectResponse::invalid_session(Some(false))).is_err());
+    client.lose_connection();
+    assert!(client.stream().is_empty());
+
+    // A probe would use up the answer of a slow name server, and never learn of the expiry.
+    client.session.doubts_server = false;
+    assert_eq!(client.greet().session_id, SessionId(0xabc));
+    assert!(client.answer_greeting(ConnectResponse::invalid_session(Some(false))).is_err());
+    assert_eq!(client.stream(), ["Expired"]);
+}
+
+#[test]
 fn an_expired_session_ends_the_client() {
     let mut client = Harness::connected();
     client.lose_connection();
