@@ -45,7 +45,8 @@ Migration:
                                               create a replica from the files of Apache ZooKeeper
 
 Exit codes: 0 stopped by a signal, 1 failure, 2 invalid usage or configuration, 3 data directory
-unusable, 4 admin port unavailable, 10 no readable snapshot, 14 port for replicas unavailable.
+unusable, 4 admin port unavailable, 10 no readable snapshot, 14 port for replicas unavailable,
+20 under systemd: a voter must stay stopped, since the others have lost its transactions.
 Logs go to standard error; RUST_LOG=znodefs_server=debug sets the level for one module.";
 
 /// Run a replica of znodefs, a coordination service compatible with ZooKeeper clients
@@ -105,6 +106,9 @@ enum Failure {
     /// The description of a [`FatalError`](crate::error::FatalError).
     #[error("{0}")]
     Stopped(String),
+    /// The same, if systemd must not restart the replica.
+    #[error("{0}")]
+    StoppedForGood(String),
 }
 
 impl Failure {
@@ -114,6 +118,7 @@ impl Failure {
             Failure::Tool(error) => error.code(),
             Failure::Start(error) => exit_code(error),
             Failure::System(..) | Failure::ReadyFile(..) | Failure::Stopped(_) => 1,
+            Failure::StoppedForGood(_) => 20,
         }
     }
 }
@@ -258,7 +263,13 @@ async fn serve(arguments: &Arguments, config: ServerConfig) -> Result<(), Failur
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
         never = status_line::keep_current(server.shared()) => match never {},
-        reason = server.failed() => return Err(Failure::Stopped(reason)),
+        reason = server.failed() => {
+            // Other supervisors get status 1, which scripts may rely on.
+            if server.is_outvoted_voter() && service_manager::is_present() {
+                return Err(Failure::StoppedForGood(reason));
+            }
+            return Err(Failure::Stopped(reason));
+        }
     }
     info!("shutting down");
     service_manager::stopping();

@@ -128,6 +128,13 @@ pub enum FatalError {
     /// The data of this replica contradicts that of its leader.
     #[error("{0}")]
     Diverged(String),
+    /// The leader contradicts what this replica knows to be committed.
+    #[error(
+        "the other replicas have lost committed transactions, for example by returning to old \
+         snapshots of their machines: {detail} (a voter keeps its data, and an observer drops it \
+         at its next start: see 'A majority with old data' in docs/backup.md)"
+    )]
+    Outvoted { detail: String, is_voter: bool },
     #[error("cannot generate random numbers: {0}")]
     Random(io::Error),
 }

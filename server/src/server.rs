@@ -18,7 +18,7 @@ use crate::base::environment::Environment;
 use crate::config::ServerConfig;
 use crate::config::client_tls::PortSecurity;
 use crate::ensemble::{self, CoreResult, RecoveredMember};
-use crate::error::StartError;
+use crate::error::{FatalError, StartError};
 use crate::monitoring::admin::{self, HttpRoutes};
 use crate::monitoring::{certificates, trends};
 use crate::net;
@@ -194,6 +194,11 @@ impl Server {
             Some(reason) => reason,
             None => std::future::pending().await,
         }
+    }
+
+    /// Returns whether a voter has failed because it has transactions that the others have lost.
+    pub(crate) fn is_outvoted_voter(&self) -> bool {
+        matches!(*self.ended.borrow(), Some(Err(FatalError::Outvoted { is_voter: true, .. })))
     }
 
     /// Shuts down cleanly: stops accepting clients and requests, answers the pending ones and

@@ -173,7 +173,7 @@ fn a_replica_that_an_old_majority_outvotes_names_the_way_out() {
     for id in [1, 2] {
         ensemble.wait_until_serving(id);
     }
-    // Its service is restarted after each failure.
+    // Other supervisors than systemd restart it after each failure.
     for _ in 0..2 {
         ensemble.start_member(3);
         assert!(ensemble.process(3).wait(SERVICE_LIMIT).is_some_and(|status| !status.success()));
@@ -183,6 +183,13 @@ fn a_replica_that_an_old_majority_outvotes_names_the_way_out() {
     let section = log.split("see '").last().unwrap().split("' in docs/backup.md").next().unwrap();
     let page = std::fs::read_to_string(source_directory().join("docs/backup.md")).unwrap();
     assert!(page.contains(&format!("# {section}\n")), "{section}");
+
+    let start = format!("'{}' 3.cfg", binary("znoded").display());
+    let code = shell.sh(&format!("NOTIFY_SOCKET=$PWD/notify {start}")).code;
+    let unit = source_directory().join("docs/systemd/znoded.service");
+    let unit = std::fs::read_to_string(unit).unwrap();
+    assert!(unit.contains(&format!("\nRestartPreventExitStatus={code}\n")), "{code}");
+    assert_eq!(shell.sh(&start).code, 1);
 
     lose_all_but(&mut ensemble, 3);
     let (data, backup) =

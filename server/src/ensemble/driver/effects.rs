@@ -84,7 +84,9 @@ impl Driver {
             }
             Effect::SyncDone { token } => self.replica.sync_done(token, effects),
             Effect::Retired => self.retired = true,
-            Effect::Halt { reason } => return Err(outvoted(&reason)),
+            Effect::Halt { reason } => {
+                return Err(FatalError::Outvoted { detail: reason, is_voter: self.votes() });
+            }
         }
         Ok(())
     }
@@ -101,15 +103,19 @@ impl Driver {
         Ok(())
     }
 
+    fn votes(&self) -> bool {
+        self.zab.quorum().is_voter(self.shared.config.server_id)
+    }
+
     /// Refuses like Zab, so that the restart after [`Effect::Halt`] does not drop what it has saved.
     fn truncate_log(&mut self, ticket: DiskTicket, zxid: Zxid) -> CoreResult {
         // An observer has no say, for example after a voter's `repair --accept-rollback`.
-        let votes = self.zab.quorum().is_voter(self.shared.config.server_id);
-        if let Some(committed) = self.disk.committed_after(zxid).filter(|_| votes) {
-            return Err(outvoted(&format!(
+        if let Some(committed) = self.disk.committed_after(zxid).filter(|_| self.votes()) {
+            let detail = format!(
                 "the leader sent TRUNC to {zxid}, which contradicts the local log: last committed \
                  {committed}"
-            )));
+            );
+            return Err(FatalError::Outvoted { detail, is_voter: true });
         }
         info!(%zxid, "truncating the log: later transactions were never committed");
         self.disk.truncate(ticket, zxid);
@@ -306,15 +312,6 @@ impl Driver {
         }
         Ok(())
     }
-}
-
-/// Explains a leader that contradicts what this replica knows to be committed.
-fn outvoted(detail: &str) -> FatalError {
-    FatalError::Diverged(format!(
-        "the other replicas have lost committed transactions, for example by returning to old \
-         snapshots of their machines: {detail} (a voter keeps its data, and an observer drops it \
-         at its next start: see 'A majority with old data' in docs/backup.md)"
-    ))
 }
 
 fn describe(role: RoleKind) -> String {
