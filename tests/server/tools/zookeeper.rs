@@ -122,6 +122,22 @@ fn the_advice_also_works_if_only_the_directory_of_the_logs_is_shared() {
 }
 
 #[test]
+fn the_advice_leaves_the_logs_of_a_rehearsals_zookeeper_alone() {
+    let mut site = Site::new();
+    site.sh("znoded import data own").ok();
+    site.set_on_zookeeper("second");
+    site.sh("sed -i '/^dataDir=/d' zoo.cfg; printf 'dataDir=own\\ndataLogDir=data\\n' >> zoo.cfg")
+        .ok();
+
+    let refusal = refusal_in(&site.directory);
+    let keep = commands(&refusal)[2].replace(" DIR/", " logs/");
+    site.sh(&format!("mkdir logs && {keep} && sed -i 's/^dataLogDir=.*/dataLogDir=logs/' zoo.cfg"))
+        .ok();
+    site.assert_znoded_serves("first");
+    site.sh("ls data/version-2/log.*").ok();
+}
+
+#[test]
 fn a_replica_that_has_written_since_starts_and_warns() {
     let mut site = Site::imported();
     site.set_on_zookeeper("second");
