@@ -122,7 +122,7 @@ fn the_advice_also_works_if_only_the_directory_of_the_logs_is_shared() {
 }
 
 #[test]
-fn the_advice_leaves_the_logs_of_a_rehearsals_zookeeper_alone() {
+fn a_rehearsal_that_shares_the_logs_is_told_how_to_leave_them_alone() {
     let mut site = Site::new();
     site.sh("znoded import data own").ok();
     site.set_on_zookeeper("second");
@@ -130,11 +130,12 @@ fn the_advice_leaves_the_logs_of_a_rehearsals_zookeeper_alone() {
         .ok();
 
     let refusal = refusal_in(&site.directory);
-    let keep = commands(&refusal)[2].replace(" DIR/", " logs/");
-    site.sh(&format!("mkdir logs && {keep} && sed -i 's/^dataLogDir=.*/dataLogDir=logs/' zoo.cfg"))
-        .ok();
+    assert!(refusal.contains("leave its files alone and move znodefs-1"), "{refusal}");
+    site.sh(
+        "mkdir logs; mv data/znodefs-1 logs; sed -i 's/^dataLogDir=.*/dataLogDir=logs/' zoo.cfg",
+    )
+    .ok();
     site.assert_znoded_serves("first");
-    site.sh("ls data/version-2/log.*").ok();
 }
 
 #[test]

@@ -142,25 +142,19 @@ fn choices(config: &ServerConfig, directories: &[&Path]) -> String {
         import += &format!(" --log-dir {}", word(log_dir));
     }
     let data = word(directories[0]);
-    let moves = set_aside(DIRECTORY_NAME);
-    let (replace, keep) = match directories {
-        // Only the logs are shared. Nothing here says where ZooKeeper's snapshots are, and it may
-        // still be running, as in a rehearsal.
-        [data_dir, log_dir] if !data_dir.join(APACHE_DIRECTORY_NAME).exists() => (
-            format!("`{moves}`, then `{import} DIR {data}` with ZooKeeper's dataDir as DIR"),
-            format!(
-                "`mv {} DIR/` with a new dataLogDir as DIR",
-                word(&log_dir.join(DIRECTORY_NAME))
-            ),
-        ),
-        _ => (
-            format!("`{moves} && {import} {data} {data}`"),
-            format!("`{}`", set_aside(APACHE_DIRECTORY_NAME)),
-        ),
+    let replace = if directories[0].join(APACHE_DIRECTORY_NAME).exists() {
+        format!("`{} && {import} {data} {data}`", set_aside(DIRECTORY_NAME))
+    } else {
+        // Only the logs are shared, and nothing here says where the snapshots are.
+        let moves = set_aside(DIRECTORY_NAME);
+        format!("`{moves}`, then `{import} DIR {data}` with ZooKeeper's dataDir as DIR")
     };
     let place = if config.members.len() > 1 { ", on every member," } else { "" };
     format!(
-        "to keep ZooKeeper's data{place} run {replace}; to keep the replica's data{place} run {keep}"
+        "if ZooKeeper still runs, as in a rehearsal, leave its files alone and move \
+         {DIRECTORY_NAME} to a dataDir or dataLogDir that is not shared; otherwise, to keep \
+         ZooKeeper's data{place} run {replace}; to keep the replica's data{place} run `{}`",
+        set_aside(APACHE_DIRECTORY_NAME),
     )
 }
 
