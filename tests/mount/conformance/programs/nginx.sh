@@ -42,5 +42,6 @@ configure 2
 until [ "$(cat "$M/www/index.html")" = second ] && grep --quiet '"2' "$M/nginx.conf"; do sleep 0.01; done
 get /index.html
 "${nginx[@]}" -s reload
-until [ "$(get /version)" = 2 ]; do sleep 0.01; done
-get /version
+# The old worker may answer a later request too, until it has ended.
+until version=$(get /version) && [ "$version" != 1 ]; do sleep 0.01; done
+echo "$version"
