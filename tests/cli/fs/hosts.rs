@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use nix::unistd::geteuid;
+use nix::unistd::{Pid, geteuid};
 use znodefs_tests::shell::SERVICE_USER;
 use znodefs_tests::{Background, Directory, Mount, Proxy, Ran, Shell, binary, wait_until};
 
@@ -148,9 +148,7 @@ impl Hosts {
 
     /// Stops the mount until the result is dropped.
     pub fn freeze(&mut self) -> Frozen {
-        let process = self.here.process();
-        process.signal(Signal::SIGSTOP);
-        Frozen(nix::unistd::Pid::from_raw(process.pid().cast_signed()))
+        Frozen::new(Pid::from_raw(self.here.process().pid().cast_signed()))
     }
 
     /// Creates a file in the home directory, for which a job waits.
@@ -159,7 +157,21 @@ impl Hosts {
     }
 }
 
-pub struct Frozen(nix::unistd::Pid);
+/// Returns the helper process of a running `znode fs`.
+pub fn helper_of(command: &mut Background) -> Pid {
+    let znode = command.process().pid();
+    let children = std::fs::read_to_string(format!("/proc/{znode}/task/{znode}/children")).unwrap();
+    Pid::from_raw(children.split(' ').next().unwrap().parse().unwrap())
+}
+
+pub struct Frozen(Pid);
+
+impl Frozen {
+    pub fn new(process: Pid) -> Frozen {
+        nix::sys::signal::kill(process, Signal::SIGSTOP).unwrap();
+        Frozen(process)
+    }
+}
 
 impl Drop for Frozen {
     fn drop(&mut self) {

@@ -2,10 +2,9 @@
 //! `scripts/campaigns/test-kernels` runs these too.
 
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use znodefs_tests::{Background, Server, Znoded, wait_until};
 
-use crate::hosts::{Hosts, NEXT_JOB, SOON, assert_handover, soft_and_hard};
+use crate::hosts::{Hosts, NEXT_JOB, SOON, assert_handover, helper_of, soft_and_hard};
 
 fn a_killed_znode_takes_all_processes_of_the_job_along(hosts: &mut Hosts) {
     let mut holder = hosts.hold("");
@@ -34,10 +33,7 @@ fn a_killed_znode_takes_along_children_without_the_descriptor(hosts: &mut Hosts)
 fn a_killed_helper_ends_the_job(hosts: &mut Hosts) {
     let mut holder = hosts.hold("");
     let next = hosts.queue();
-    let znode = holder.process().pid();
-    let children = std::fs::read_to_string(format!("/proc/{znode}/task/{znode}/children")).unwrap();
-    let helper = children.split(' ').next().unwrap().parse().unwrap();
-    kill(Pid::from_raw(helper), Signal::SIGKILL).unwrap();
+    kill(helper_of(&mut holder), Signal::SIGKILL).unwrap();
     assert_handover(holder, 75, next);
 }
 

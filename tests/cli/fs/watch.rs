@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use znodefs_tests::deadline::pause;
-use znodefs_tests::{Background, Feature, wait_until};
+use znodefs_tests::{Background, Feature, Server, Znoded, wait_until};
 
-use crate::hosts::{Hosts, SHORT_SESSION, SOON, soft_and_hard};
+use crate::hosts::{Frozen, Hosts, SHORT_SESSION, SOON, helper_of, soft_and_hard};
 
 /// Longer than the time between two looks at the path, and than the first pause after a failure.
 const QUIET_TIME: Duration = Duration::from_millis(1500);
@@ -107,6 +107,35 @@ fn the_watch_outlasts_an_outage(hosts: &mut Hosts) {
     hosts.link.mend();
     watcher.wait_for("second");
     change(hosts, &watcher, "echo third > v2/f", "third");
+}
+
+/// With `fresh`, the watcher cannot ask what the new name is. Its session survives.
+#[test]
+fn a_directory_that_appears_just_before_an_outage_is_watched() {
+    let mut server = Znoded::start();
+    let hosts = Hosts::of(&server.address(), &format!("fresh,{SHORT_SESSION}"));
+    hosts.sh("mkdir app").ok();
+    let mut watcher =
+        hosts.start("exec znode fs watch -r app sh -c 'cat app/a/f 2> /dev/null || echo none'");
+    watcher.wait_for("none");
+    let events = hosts.start("exec inotifywait -m -e create --format %f app 2>&1");
+    events.wait_for("Watches established.");
+
+    let frozen = Frozen::new(helper_of(&mut watcher));
+    change(&hosts, &events, "mkdir app/a", "a");
+    server.kill();
+    drop(frozen);
+    watcher.process().wait_for_log("; waiting");
+    server.start_again();
+    watcher.process().wait_for_log("watching again");
+
+    let state = hosts.there.join("@status/state");
+    wait_until("the other mount has reconnected", SOON, || {
+        std::fs::read_to_string(&state).is_ok_and(|state| state == "connected\n")
+    });
+    for value in ["first", "second"] {
+        change(&hosts, &watcher, &format!("echo {value} > app/a/f"), value);
+    }
 }
 
 fn the_watch_outlasts_restarts_of_the_mount(hosts: &mut Hosts) {

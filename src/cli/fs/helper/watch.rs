@@ -5,6 +5,7 @@
 //! sets all of them anew and then reports a change. The run that follows covers anything it missed.
 //! It keeps no descriptor on the mount, which would prevent an unmount.
 
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -232,9 +233,8 @@ impl Follower<'_> {
         if event.need_rescan() {
             return Effect::Restructure;
         }
-        let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|stat| stat.is_dir());
         let effects = event.paths.iter().map(|path| {
-            let needs_watch = || self.is_recursive && is_directory(path);
+            let needs_watch = || self.is_recursive && may_be_directory(path);
             effect_on(&view.route, event.kind, path, needs_watch)
         });
         effects.max().unwrap_or(Effect::None)
@@ -263,6 +263,14 @@ fn effect_on(
         Effect::Restructure
     } else {
         Effect::Change
+    }
+}
+
+/// In an outage, nothing says what a new name is.
+fn may_be_directory(path: &Path) -> bool {
+    match path.symlink_metadata() {
+        Ok(stat) => stat.is_dir(),
+        Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
     }
 }
 
