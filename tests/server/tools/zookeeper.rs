@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use znodefs::CreateMode;
 use znodefs::wire::ConnectRequest;
-use znodefs_tests::{DebianZooKeeper, Process, Production, Ran, Server, WireClient, Znoded};
+use znodefs_tests::{
+    DebianZooKeeper, Process, Production, Ran, Server, WireClient, Znoded, free_port,
+};
 
 use crate::migration::{commands, refusal_in, shell_in, start_in};
 
@@ -119,6 +121,21 @@ fn the_advice_also_works_if_only_the_directory_of_the_logs_is_shared() {
     let [set_aside, import, _] = commands(&refusal)[..] else { panic!("{refusal}") };
     site.sh(&format!("{set_aside} && {}", import.replace(" DIR ", " data "))).ok();
     site.assert_znoded_serves("second");
+}
+
+#[test]
+fn a_member_says_that_the_others_need_their_own_commands() {
+    let mut site = Site::new();
+    site.sh("znoded import --id 2 data data; echo 2 > data/myid").ok();
+    site.set_on_zookeeper("second");
+    for id in 1..=3 {
+        let member = format!("server.{id}=127.0.0.1:{}:{}", free_port(), free_port());
+        site.sh(&format!("printf '\\n{member}\\n' >> zoo.cfg")).ok();
+    }
+
+    let refusal = refusal_in(&site.directory);
+    assert!(commands(&refusal)[0].contains("import --id 2 "), "{refusal}");
+    assert!(refusal.contains("on every member, each with its own --id"), "{refusal}");
 }
 
 #[test]

@@ -149,11 +149,15 @@ fn choices(config: &ServerConfig, directories: &[&Path]) -> String {
         let moves = set_aside(DIRECTORY_NAME);
         format!("`{moves}`, then `{import} DIR {data}` with ZooKeeper's dataDir as DIR")
     };
-    let place = if config.members.len() > 1 { ", on every member," } else { "" };
+    let others = if config.members.len() > 1 {
+        "; make the same choice on every member, each with its own --id and paths"
+    } else {
+        ""
+    };
     format!(
         "if ZooKeeper still runs, as in a rehearsal, leave its files alone and move \
          {DIRECTORY_NAME} to a dataDir or dataLogDir that is not shared; otherwise, to keep \
-         ZooKeeper's data{place} run {replace}; to keep the replica's data{place} run `{}`",
+         ZooKeeper's data run {replace}; to keep the replica's data run `{}`{others}",
         set_aside(APACHE_DIRECTORY_NAME),
     )
 }
