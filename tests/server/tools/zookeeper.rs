@@ -116,7 +116,8 @@ fn the_advice_also_works_if_only_the_directory_of_the_logs_is_shared() {
     site.sh("cp theirs zoo.cfg").ok();
     site.set_on_zookeeper("second");
 
-    site.sh("cp ours zoo.cfg").ok();
+    // Packages of ZooKeeper create an empty directory.
+    site.sh("cp ours zoo.cfg; mkdir own/version-2").ok();
     let refusal = refusal_in(&site.directory);
     let [set_aside, import, _] = commands(&refusal)[..] else { panic!("{refusal}") };
     site.sh(&format!("{set_aside} && {}", import.replace(" DIR ", " data "))).ok();

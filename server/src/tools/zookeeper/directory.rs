@@ -102,7 +102,7 @@ impl ServerFiles {
     fn read(data_dir: PathBuf, log_dir: Option<PathBuf>) -> Result<ServerFiles, ToolError> {
         let log_dir = log_dir.filter(|log_dir| !is_same(log_dir, &data_dir));
         let inner = data_dir.join(APACHE_DIRECTORY_NAME);
-        let mut snapshots = list(&inner, "snapshot.", &["gz", "snappy"])?;
+        let mut snapshots = snapshots_in(&data_dir)?;
         snapshots.reverse();
         let log_path = log_dir.as_ref().map(|log_dir| log_dir.join(APACHE_DIRECTORY_NAME));
         let logs = list(log_path.as_ref().unwrap_or(&inner), "log.", &[])?;
@@ -151,6 +151,15 @@ pub(super) fn logs_in(directory: &Path) -> Vec<DataFile> {
     let mut logs = list(&directory.join(APACHE_DIRECTORY_NAME), "log.", &[]).unwrap_or_default();
     logs.retain(|file| file.length > 0);
     logs
+}
+
+/// Returns whether a dataDir has a snapshot; `false` after an error.
+pub(super) fn has_snapshot(data_dir: &Path) -> bool {
+    snapshots_in(data_dir).is_ok_and(|snapshots| !snapshots.is_empty())
+}
+
+fn snapshots_in(data_dir: &Path) -> Result<Vec<DataFile>, ToolError> {
+    list(&data_dir.join(APACHE_DIRECTORY_NAME), "snapshot.", &["gz", "snappy"])
 }
 
 /// Lists the files with a prefix and a hexadecimal zxid, sorted by zxid.

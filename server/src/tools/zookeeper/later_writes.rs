@@ -23,7 +23,7 @@ use znodefs_core::codec;
 use znodefs_core::tree::{DataTree, OwnerKind, ZOOKEEPER_PATH};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
 
-use super::directory::{DataFile, logs_in};
+use super::directory::{DataFile, has_snapshot, logs_in};
 use super::log;
 use super::state::needed;
 use crate::config::ServerConfig;
@@ -142,7 +142,7 @@ fn choices(config: &ServerConfig, directories: &[&Path]) -> String {
         import += &format!(" --log-dir {}", word(log_dir));
     }
     let data = word(directories[0]);
-    let replace = if directories[0].join(APACHE_DIRECTORY_NAME).exists() {
+    let replace = if has_snapshot(directories[0]) {
         format!("`{} && {import} {data} {data}`", set_aside(DIRECTORY_NAME))
     } else {
         // Only the logs are shared, and nothing here says where the snapshots are.
