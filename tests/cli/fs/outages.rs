@@ -86,7 +86,11 @@ fn signals_and_time_limits_work_in_an_outage(hosts: &mut Hosts) {
 
 fn signals_and_time_limits_work_on_a_frozen_mount(hosts: &mut Hosts) {
     let _frozen = hosts.freeze();
+    let lock = hosts.there.join("fourth");
+    let script = format!("timeout --preserve-status 1 znode fs flock {} $M/job", lock.display());
+    let mut in_execve = hosts.start_outside(&script);
     assert_signals_and_time_limits_work(hosts);
+    assert_eq!(in_execve.code(), 143);
 }
 
 /// A job that lasts until the file `go` appears.
