@@ -102,6 +102,9 @@ impl ChildCommand {
 
     /// Starts a command that may block in a mount, even in `execve` or after SIGKILL. Neither keeps a
     /// signal from ending this process. `output` replaces the command's standard output.
+    ///
+    /// The command may begin before this returns, and a signal then ends it through its death signal.
+    /// A deferred signal would be worse: the command could exit with 0 before that is noticed.
     pub fn start_on_mount(
         line: &CommandLine<'_>,
         output: Option<Stdio>,

@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::{Background, Deadline};
 
-use crate::hosts::{Hosts, soft_and_hard};
+use crate::hosts::{Hosts, soft_and_hard, wait_for_start};
 
 fn exit_codes_and_arguments_are_those_of_the_command(hosts: &mut Hosts) {
     assert_eq!(hosts.sh("znode fs flock lock sh -c 'exit 7'").code, 7);
@@ -70,6 +70,7 @@ fn a_signal_to_the_listed_process_reaches_the_command(hosts: &mut Hosts) {
     let job = "trap 'flock -n lock true || exit 4' TERM; echo in; while :; do sleep 0.05; done";
     let mut holder = hosts.start(&format!("exec znode fs flock lock sh -c \"{job}\""));
     holder.wait_for("in");
+    wait_for_start(&mut holder);
     let listing = hosts.locks("");
     let listed = listing.split(":znode").next().and_then(|name| name.rsplit(':').next());
     kill(Pid::from_raw(listed.unwrap().parse().expect(&listing)), Signal::SIGTERM).unwrap();

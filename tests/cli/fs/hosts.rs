@@ -164,6 +164,17 @@ pub fn helper_of(command: &mut Background) -> Pid {
     Pid::from_raw(children.split(' ').next().unwrap().parse().unwrap())
 }
 
+/// Waits until a `znode fs` whose command has begun passes SIGTERM on. Until it learns of that
+/// start, the signal kills it.
+pub fn wait_for_start(command: &mut Background) {
+    let status = format!("/proc/{}/status", command.process().pid());
+    wait_until("znode catches SIGTERM", SOON, || {
+        let status = std::fs::read_to_string(&status).unwrap();
+        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:\t")).unwrap();
+        u64::from_str_radix(caught, 16).unwrap() & (1 << (Signal::SIGTERM as u32 - 1)) != 0
+    });
+}
+
 pub struct Frozen(Pid);
 
 impl Frozen {

@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal;
 use znodefs_tests::Background;
 
-use crate::hosts::{Hosts, soft_and_hard};
+use crate::hosts::{Hosts, soft_and_hard, wait_for_start};
 
 pub fn a_key_runs_once_on_all_hosts(hosts: &mut Hosts) {
     let script =
@@ -30,6 +30,7 @@ fn a_run_that_does_not_succeed_records_nothing(hosts: &mut Hosts) {
     for (signal, code) in [(Some(Signal::SIGTERM), 0), (Some(Signal::SIGKILL), 137), (None, 75)] {
         let mut holder = hosts.start(&format!("exec znode fs flock --once v1 lock {job}"));
         holder.wait_for("in");
+        wait_for_start(&mut holder);
         match signal {
             Some(signal) => holder.process().signal(signal),
             None => drop(hosts.locks("--break /lock")),
