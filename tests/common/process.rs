@@ -154,15 +154,9 @@ impl Process {
         wait_for(limit, || self.exit_status())
     }
 
-    /// Sends a signal. After SIGSTOP, waits until no thread runs: a thread that is not stopped yet
-    /// can still answer a request.
+    /// Sends a signal, like [`send_signal`].
     pub fn signal(&self, signal: Signal) {
-        // The process may already have exited.
-        let _ = kill(Pid::from_raw(self.pid() as i32), signal);
-        if signal == Signal::SIGSTOP {
-            // A thread in an uninterruptible system call stops later.
-            let _ = wait_for(STOP_LIMIT, || (!has_running_thread(self.pid())).then_some(()));
-        }
+        send_signal(Pid::from_raw(self.pid() as i32), signal);
     }
 
     /// Returns whether it is stopped by a signal, or dead.
@@ -206,6 +200,18 @@ impl Drop for Process {
             let state = ended.map_or("was running".to_string(), describe);
             eprintln!("--- {} ({state}) wrote:\n{}---", self.name, &log[start..]);
         }
+    }
+}
+
+/// Sends a signal. After SIGSTOP, waits until no thread runs: a thread that is not stopped yet can
+/// still answer a request.
+pub fn send_signal(process: Pid, signal: Signal) {
+    // The process may already have exited.
+    let _ = kill(process, signal);
+    if signal == Signal::SIGSTOP {
+        let pid = process.as_raw().cast_unsigned();
+        // A thread in an uninterruptible system call stops later.
+        let _ = wait_for(STOP_LIMIT, || (!has_running_thread(pid)).then_some(()));
     }
 }
 

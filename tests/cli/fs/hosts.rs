@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, geteuid};
+use znodefs_tests::process::send_signal;
 use znodefs_tests::shell::SERVICE_USER;
 use znodefs_tests::{Background, Directory, Mount, Proxy, Ran, Shell, binary, wait_until};
 
@@ -179,7 +180,7 @@ pub struct Frozen(Pid);
 
 impl Frozen {
     pub fn new(process: Pid) -> Frozen {
-        nix::sys::signal::kill(process, Signal::SIGSTOP).unwrap();
+        send_signal(process, Signal::SIGSTOP);
         Frozen(process)
     }
 }
