@@ -97,15 +97,14 @@ struct Host {
 
 impl Host {
     fn start() -> Option<Host> {
-        Host::with_second(None)
+        Host::of(Znoded::start(), None)
     }
 
     /// The second address leads to another server, if one is given.
-    fn with_second(other: Option<&Znoded>) -> Option<Host> {
+    fn of(server: Znoded, other: Option<&Znoded>) -> Option<Host> {
         if !Feature::Tmpfs.is_available() {
             return None;
         }
-        let server = Znoded::start();
         let names = NameServer::start();
         let replicas = [&server, other.unwrap_or(&server)].map(|to| Proxy::of(&to.address()));
         let ports = replicas.each_ref().map(|proxy| proxy.address().rsplit(':').next().unwrap());
@@ -156,14 +155,16 @@ fn a_session_moves_to_another_replica_while_the_name_servers_fail_or_hang() {
 
 #[test]
 fn another_ensemble_at_a_last_address_does_not_end_the_session() {
+    // A server does not answer a client that has seen a later zxid, so the stranger must be ahead.
+    // It starts last, because epochs are derived from the clock.
+    let server = Znoded::start();
     let stranger = Znoded::start();
-    // A server closes the connection of a client that has seen more transactions than it has.
     let mut client = WireClient::connect(&stranger.address());
     for number in 0..50 {
         client.create(&format!("/{number}"), None);
     }
 
-    let Some(mut host) = Host::with_second(Some(&stranger)) else { return };
+    let Some(mut host) = Host::of(server, Some(&stranger)) else { return };
     let session = host.sh("cat @status/session");
     host.names.answer([Answer::ServerFailure; 2]);
     host.replicas[1].mend();

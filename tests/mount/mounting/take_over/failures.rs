@@ -21,12 +21,13 @@ fn attempt(mount: &Mount, arguments: &[&str]) -> Ran {
 
 #[test]
 fn what_the_kernel_or_the_tree_fixes_is_refused() {
+    // Epochs are derived from the clock, so the order of the starts matters.
+    let behind = Znoded::start();
     let server = Znoded::start();
     let source = server.address();
     let mut mount = Mount::of(&source, &[]);
     mount.sh("mkdir d member@eph").ok();
     let session = read(&mount, "@status/session");
-    let behind = Znoded::start();
     let ahead = Znoded::start();
     let mut client = WireClient::connect(&ahead.address());
     (0..100).for_each(|number| client.create(&format!("/{number}"), None));
