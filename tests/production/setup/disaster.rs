@@ -16,6 +16,7 @@ fn lose(machines: &Machines, replicas: &[&str]) {
 #[test]
 fn mounts_refuse_a_new_tree_until_the_backup_is_restored_and_revocations_hold() {
     let Some(machines) = joined(3) else { return };
+    let founded = machines.sh("admin", "date +%s").ok();
     machines.sh("web1", "echo kept > /mnt/zk/f").ok();
     let watcher = machines.start("web1", "inotifywait -m -e delete,create /mnt/zk 2>&1");
     watcher.wait_for("Watches established.");
@@ -25,6 +26,8 @@ fn mounts_refuse_a_new_tree_until_the_backup_is_restored_and_revocations_hold() 
     machines.sh("admin", restore).fails("may be newer");
 
     lose(&machines, &["zk1", "zk2", "zk3"]);
+    // The new tree is recognized by its later epoch, which is the second of its start.
+    machines.until("admin", &format!("test $(date +%s) -gt {founded}"));
     let join = "for h in zk1 zk2 zk3; do ssh $h znode ensemble join - < prod/$h.bundle; done";
     machines.sh("admin", join).ok();
     machines.until("web1", "znode ls / && grep -q 'join --restore' $MACHINES/web1.log");
