@@ -156,7 +156,8 @@ impl Process {
 
     /// Sends a signal, like [`send_signal`].
     pub fn signal(&self, signal: Signal) {
-        send_signal(Pid::from_raw(self.pid() as i32), signal);
+        // The process may already have exited.
+        let _ = send_signal(Pid::from_raw(self.pid() as i32), signal);
     }
 
     /// Returns whether it is stopped by a signal, or dead.
@@ -205,14 +206,14 @@ impl Drop for Process {
 
 /// Sends a signal. After SIGSTOP, waits until no thread runs: a thread that is not stopped yet can
 /// still answer a request.
-pub fn send_signal(process: Pid, signal: Signal) {
-    // The process may already have exited.
-    let _ = kill(process, signal);
+pub fn send_signal(process: Pid, signal: Signal) -> nix::Result<()> {
+    kill(process, signal)?;
     if signal == Signal::SIGSTOP {
         let pid = process.as_raw().cast_unsigned();
         // A thread in an uninterruptible system call stops later.
         let _ = wait_for(STOP_LIMIT, || (!has_running_thread(pid)).then_some(()));
     }
+    Ok(())
 }
 
 fn describe(status: ExitStatus) -> String {

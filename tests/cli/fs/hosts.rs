@@ -180,7 +180,7 @@ pub struct Frozen(Pid);
 
 impl Frozen {
     pub fn new(process: Pid) -> Frozen {
-        send_signal(process, Signal::SIGSTOP);
+        send_signal(process, Signal::SIGSTOP).unwrap();
         Frozen(process)
     }
 }
