@@ -147,8 +147,14 @@ async fn a_lease_begins_when_its_request_is_sent_and_needs_the_leader() {
     server.tree.set(guard.contender(), "renamed");
     server.settle().await;
     suspend_for(TIMEOUT / 2);
+
+    // Only the late request gets its reply. The next renewal is due at once, and must not succeed.
+    server.on(OpCode::Sync, Fault::None);
+    server.on(OpCode::Sync, Fault::Stall);
     server.resume();
     server.settle().await;
+    assert_eq!(server.count(OpCode::Sync), 1);
+
     suspend_for(TIMEOUT / 5);
     assert!(guard.is_lost());
 }
