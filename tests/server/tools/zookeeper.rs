@@ -32,21 +32,6 @@ impl Site {
         site
     }
 
-    /// The replica has the dataDir `own` and this dataLogDir, and lacks a write in `data`.
-    fn outdated_in_own(log_dir: &str) -> Site {
-        let mut site = Site::new();
-        site.sh("znoded import data own; cp zoo.cfg theirs").ok();
-        let settings = format!("echo dataDir=own; echo dataLogDir={log_dir}");
-        site.sh(&format!("{{ grep -v ^dataDir= theirs; {settings}; }} | tee ours > zoo.cfg")).ok();
-        site.assert_znoded_serves("first");
-
-        site.sh("cp theirs zoo.cfg").ok();
-        site.set_on_zookeeper("second");
-        // Packages of ZooKeeper create empty directories.
-        site.sh(&format!("cp ours zoo.cfg; mkdir -p own/version-2 {log_dir}/version-2")).ok();
-        site
-    }
-
     fn sh(&self, script: &str) -> Ran {
         shell_in(&self.directory).sh(script)
     }
@@ -122,34 +107,21 @@ fn a_replica_refuses_to_hide_later_writes_and_names_both_choices() {
 }
 
 #[test]
-fn the_advice_takes_the_snapshots_beside_the_logs_over_a_leftover() {
-    let site = Site::outdated_in_own("data");
-    site.sh("cp data/version-2/snapshot.0 own/version-2; rm data/version-2/log.1").ok();
+fn the_advice_also_works_if_only_the_directory_of_the_logs_is_shared() {
+    let mut site = Site::new();
+    site.sh("znoded import data own; cp zoo.cfg theirs").ok();
+    site.sh("{ grep -v ^dataDir= theirs; echo dataDir=own; echo dataLogDir=data; } > ours").ok();
+    site.sh("cp ours zoo.cfg").ok();
+    site.assert_znoded_serves("first");
+    site.sh("cp theirs zoo.cfg").ok();
+    site.set_on_zookeeper("second");
 
-    site.sh(commands(&refusal_in(&site.directory))[0]).ok();
+    // Packages of ZooKeeper create an empty directory.
+    site.sh("cp ours zoo.cfg; mkdir own/version-2").ok();
+    let refusal = refusal_in(&site.directory);
+    let [set_aside, import, _] = commands(&refusal)[..] else { panic!("{refusal}") };
+    site.sh(&format!("{set_aside} && {}", import.replace(" DIR ", " data "))).ok();
     site.assert_znoded_serves("second");
-}
-
-#[test]
-fn the_advice_works_if_snapshots_and_logs_are_shared_in_two_directories() {
-    let site = Site::outdated_in_own("data");
-    site.sh("mv data/version-2/snapshot.* own/version-2").ok();
-
-    site.sh(commands(&refusal_in(&site.directory))[0]).ok();
-    site.assert_znoded_serves("second");
-}
-
-#[test]
-fn the_advice_asks_for_the_snapshots_if_only_the_logs_are_shared() {
-    for shared in ["logs", "own"] {
-        let site = Site::outdated_in_own("logs");
-        site.sh(&format!("mv data/version-2/log.* {shared}/version-2")).ok();
-
-        let refusal = refusal_in(&site.directory);
-        let [set_aside, import, _] = commands(&refusal)[..] else { panic!("{refusal}") };
-        site.sh(&format!("{set_aside} && {}", import.replace(" DIR ", " data "))).ok();
-        site.assert_znoded_serves("second");
-    }
 }
 
 #[test]

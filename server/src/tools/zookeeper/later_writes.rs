@@ -89,14 +89,13 @@ pub(crate) fn check(
     let written_ms = if own_ms > 0 { own_ms } else { snapshot_ms };
 
     let log_dir = directories.iter().rfind(|directory| !logs_in(directory).is_empty());
-    let log_dir = log_dir.unwrap_or(&directories[0]);
     let finding = format!(
         "Apache ZooKeeper has changes in {} that this replica lacks, such as transaction {} on {}",
-        log_dir.display(),
+        log_dir.unwrap_or(&directories[0]).display(),
         latest.zxid,
         path.escape_debug()
     );
-    let choices = choices(config, &directories, log_dir);
+    let choices = choices(config, &directories);
     if replayed.is_ok() && written_ms > 0 && latest.time_ms > written_ms {
         return Err(StorageError::ApacheIsNewer { finding, choices });
     }
@@ -125,8 +124,8 @@ fn worth_reading(logs: &[DataFile], log_base: Zxid, snapshot_ms: i64) -> &[DataF
     &logs[logs.len() - affordable.count()..]
 }
 
-/// Returns the commands that keep the data of either server. `log_dir` has ZooKeeper's logs.
-fn choices(config: &ServerConfig, directories: &[&Path], log_dir: &Path) -> String {
+/// Returns the commands that keep the data of either server.
+fn choices(config: &ServerConfig, directories: &[&Path]) -> String {
     let stamp = timestamp::for_names(timestamp::now_ms());
     let word = |path: &Path| shell_word(&std::path::absolute(path).unwrap_or_else(|_| path.into()));
     let set_aside = |name: &str| {
@@ -138,18 +137,18 @@ fn choices(config: &ServerConfig, directories: &[&Path], log_dir: &Path) -> Stri
         moves.collect::<Vec<_>>().join(" && ")
     };
 
-    // ZooKeeper refuses a dataLogDir with snapshots, so those beside its logs mark its dataDir.
-    let source = [log_dir, &config.data_dir].into_iter().find(|directory| has_snapshot(directory));
     let mut import = format!("znoded import --id {}", config.server_id);
-    if source != Some(log_dir) {
+    if let Some(log_dir) = directories.get(1).filter(|log_dir| !logs_in(log_dir).is_empty()) {
         import += &format!(" --log-dir {}", word(log_dir));
     }
-    let (moves, data) = (set_aside(DIRECTORY_NAME), word(&config.data_dir));
-    let replace = match source {
-        Some(source) => format!("`{moves} && {import} {} {data}`", word(source)),
-        None => format!("`{moves}`, then `{import} DIR {data}` with ZooKeeper's dataDir as DIR"),
+    let data = word(directories[0]);
+    let replace = if has_snapshot(directories[0]) {
+        format!("`{} && {import} {data} {data}`", set_aside(DIRECTORY_NAME))
+    } else {
+        // Only the logs are shared, and nothing here says where the snapshots are.
+        let moves = set_aside(DIRECTORY_NAME);
+        format!("`{moves}`, then `{import} DIR {data}` with ZooKeeper's dataDir as DIR")
     };
-
     let others = if config.members.len() > 1 {
         "; make the same choice on every member, each with its own --id and paths"
     } else {
