@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Sourced after install.sh. Builds earlier releases from the git history, into target/releases.
 
-# The commits of all releases, oldest first: 0.1.0 (two of them), 0.2.0, 0.3.0, 0.4.0, 0.5.0, 0.6.0, 0.7.0, 0.8.0, 0.9.0 and 0.10.0.
-releases=(7fa2ee2 daf1925 ea76859 2826e7d7 a96b2cdf 83bcd511 564da6e1 e160baef adf13ffa 339d0e78 3b74ec13)
+# The commits of all releases, oldest first: 0.1.0 (two of them), 0.2.0, 0.3.0, 0.4.0, 0.5.0, 0.6.0, 0.7.0, 0.8.0, 0.9.0, 0.10.0 and 0.11.0.
+releases=(7fa2ee2 daf1925 ea76859 2826e7d7 a96b2cdf 83bcd511 564da6e1 e160baef adf13ffa 339d0e78 3b74ec13 b8c3102c)
 last_release=${releases[-1]}
 
 # has_commit COMMIT
