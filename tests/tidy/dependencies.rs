@@ -81,8 +81,7 @@ fn a_program_has_the_same_features_however_it_is_built() {
     let workspace = crates("--workspace");
     assert!(workspace["znodefs-client"].contains("keystores"));
     for selection in [
-        // The guide's `cargo install`. The next test says why it names the feature.
-        "-p znodefs --features aws-lc-rs",
+        "-p znodefs",
         "-p znodefs-server",
         "-p znodefs-mount",
         "-p znodefs -p znodefs-server -p znodefs-mount",
@@ -101,19 +100,12 @@ fn a_program_has_the_same_features_however_it_is_built() {
     }
 }
 
-/// With both libraries, rustls would choose no provider for a program's own connections.
+/// With two libraries, rustls would choose no provider for a program's own connections.
 #[test]
-fn only_the_programs_add_aws_lc_to_rustls() {
-    for (selection, has_aws_lc) in [
-        ("-p znodefs-client", false),
-        ("-p znodefs -p znodefs-server -p znodefs-mount --no-default-features", false),
-        ("-p znodefs-client --features aws-lc-rs", true),
-        ("-p znodefs", false),
-        ("-p znodefs-server --no-default-features --features aws-lc-rs", true),
-        ("-p znodefs-mount --no-default-features --features aws-lc-rs", true),
-    ] {
-        let features = &crates(selection)["rustls"];
-        assert!(features.contains("ring"), "{selection}");
-        assert_eq!(features.contains("aws_lc_rs"), has_aws_lc, "{selection}");
+fn the_library_adds_only_the_default_provider_to_rustls() {
+    for selection in ["-p znodefs-client", "-p znodefs --no-default-features", "--workspace"] {
+        let built = crates(selection);
+        assert!(built["rustls"].contains("aws_lc_rs"), "{selection}");
+        assert!(!built.contains_key("ring"), "{selection}");
     }
 }

@@ -11,9 +11,9 @@ use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use rustls::{DigitallySignedStruct, SignatureScheme};
 use webpki::EndEntityCert;
 
-use super::crypto::ECDSA_P256_SHA256;
 use super::verifier::Side;
 use profile::Profile;
+use webpki::aws_lc_rs::ECDSA_P256_SHA256;
 
 /// A trusted CA certificate that the fast path can use.
 #[derive(Debug)]

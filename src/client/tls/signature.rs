@@ -18,7 +18,6 @@ use rustls::{
 };
 
 use super::certificate::parse;
-use super::crypto::library;
 use super::fast_path;
 use super::store::Credentials;
 
@@ -158,7 +157,7 @@ fn unsupported_key() -> Error {
 /// Combines a private key with its certificates, and checks that they match.
 pub fn certified_key(Credentials { chain, key }: Credentials) -> Result<Arc<CertifiedKey>, Error> {
     // aws-lc also loads ML-DSA keys, which `verify` would reject at the other end.
-    let key = match library::sign::any_supported_type(&key) {
+    let key = match rustls::crypto::aws_lc_rs::sign::any_supported_type(&key) {
         Ok(key) if key.choose_scheme(&schemes()).is_some() => key,
         _ => Arc::new(PrivateKey::load(&key)?),
     };

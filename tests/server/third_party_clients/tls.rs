@@ -238,7 +238,7 @@ fn certificates_of_version_one_are_verified() {
     let load =
         |name: &str| store::credentials(&file(directory.join(format!("{name}.pem")))).unwrap();
     let is_served = |version: &'static SupportedProtocolVersion, certificate, key| {
-        let key = rustls::crypto::ring::sign::any_supported_type(&load(key).key).unwrap();
+        let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&load(key).key).unwrap();
         let key = SingleCertAndKey::from(CertifiedKey::new(load(certificate).chain, key));
         let roots = store::authorities(&file(replica.directory.join("ca.pem"))).unwrap();
         let config = ClientConfig::builder_with_provider(Arc::new(znodefs::tls::provider()))
