@@ -19,5 +19,3 @@ updates:
       - dependency-name: bincode
         versions: ['>= 3']
       - dependency-name: foldhash
-      - dependency-name: fuser
-        versions: ['>= 0.19']

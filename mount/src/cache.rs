@@ -91,9 +91,7 @@ impl Drop for LockedView<'_> {
             match effect {
                 ViewEffect::Wake => self.cache.wake_replayer(),
                 ViewEffect::Sweep => self.cache.sweep_due.notify_one(),
-                ViewEffect::Forget(what) => {
-                    self.cache.forget(what);
-                }
+                ViewEffect::Forget(what) => self.cache.forget(what),
             }
         }
     }
@@ -240,15 +238,18 @@ impl Cache {
         }
     }
 
-    /// Makes the kernel drop cached data. Returns false if it cannot, or has forgotten the inode.
-    pub(crate) fn forget(&self, what: Forget) -> bool {
+    /// Makes the kernel drop cached data.
+    pub(crate) fn forget(&self, what: Forget) {
         let paged = if let Forget::Attributes(inode) = what { self.paged.get(inode) } else { None };
         // Hold the lock, so that no page cache lease begins between the check and the invalidation.
         let pages = paged.as_ref().map(|file| file.state.lock());
         // While `i_size` is being corrected, the attributes are not cached: see
         // `Pages::is_resizing`.
-        pages.as_ref().is_some_and(|pages| pages.is_resizing)
-            || self.kernel().is_some_and(|kernel| kernel.forget(what).is_ok())
+        let is_resizing = pages.as_ref().is_some_and(|pages| pages.is_resizing);
+        if !is_resizing && let Some(kernel) = self.kernel() {
+            // This fails only after the unmount.
+            let _ = kernel.forget(what);
+        }
     }
 
     /// Raises a file's `i_size` to the length of `value`. sendfile(2) and splice(2) stop at

@@ -28,7 +28,7 @@
 //! | the thread with a lease on the pages | who waits for whom | `fuse/page_leases.rs` |
 //! | who has a locked file open | the holder and the end of a file lock | `locks/holder.rs` |
 //! | **system call** | | |
-//! | `fcntl` or `flock` | the owner of a file lock | `ops/locking.rs` |
+//! | the command of `fcntl` | the owner of a file lock | `ops/locking.rs` |
 //! | `unlink` or `rmdir` | the placeholder of a lost lock; that an expired file is not missed | `ops/lifetimes.rs`, `ops/lock_znode/given_back.rs` |
 //! | path or descriptor, and the thread's recent calls | whether `ESTALE` makes the kernel retry | `ops/estale.rs` |
 //! | a call that only creates | `EEXIST` for a private lock | `ops/area.rs` |
@@ -48,6 +48,7 @@
 
 pub(crate) mod descriptors;
 mod execve;
+pub(crate) mod interrupt;
 pub(crate) mod locks;
 pub(crate) mod mounts;
 pub(crate) mod namespaces;
@@ -93,7 +94,9 @@ pub enum Capability {
 
 impl Caller {
     pub fn of(request: &fuser::Request) -> Caller {
-        Caller { uid: request.uid(), gid: request.gid(), thread: request.pid() }
+        // Only ID-mapped mounts lack the IDs, and the mount does not negotiate those.
+        let [uid, gid] = [request.uid(), request.gid()].map(|id| id.unwrap_or(u32::MAX));
+        Caller { uid, gid, thread: request.pid() }
     }
 
     /// Returns a caller of whom only the thread or process is known.

@@ -3,7 +3,7 @@
 //! [`reply`] encodes the answer. [`notify`] invalidates the kernel's caches. For a take-over, the
 //! [`gate`] quiesces requests, and [`take_over`] continues in another process. [`sweep`] evicts
 //! unused inodes and cached replies. `hard_mount` lets calls outlast an outage, and [`condition`]
-//! describes the mount for monitoring.
+//! describes the mount for monitoring. [`protocol`] negotiates with the kernel.
 
 mod adapter;
 pub(crate) mod call;
@@ -15,6 +15,7 @@ pub(crate) mod interruption;
 mod notify;
 mod page_leases;
 pub(crate) mod problems;
+pub(crate) mod protocol;
 pub(crate) mod replay;
 mod reply;
 pub(crate) mod route;
@@ -26,8 +27,8 @@ pub(crate) mod take_over;
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -39,6 +40,7 @@ use crate::ops::files::close::hard;
 use crate::ops::{Filesystem, files};
 use crate::options::MountOptions;
 use crate::tree::Service;
+use protocol::Protocol;
 use route::Router;
 use session::EventStream;
 
@@ -57,6 +59,8 @@ pub struct Served {
     router: Arc<Router>,
     /// A duplicate of the mount's open device.
     device: Arc<File>,
+    notifier: fuser::Notifier,
+    protocol: Protocol,
     is_disconnected: Arc<AtomicBool>,
     finished: watch::Sender<bool>,
     helper: Option<Arc<ReplayHelper>>,
@@ -88,12 +92,12 @@ pub(crate) fn serve_filesystem(
 ) -> io::Result<Served> {
     let filesystem = Arc::new(filesystem);
     let (events, helper) = watching.map(|watching| (watching.events, watching.helper)).unzip();
-    let served = Served::new(filesystem, device.try_clone()?.into(), helper);
+    let duplicate = device.try_clone()?.into();
+    let (served, session) = Served::new(filesystem, duplicate, helper, device, runtime.clone())?;
     served.set_early(is_early);
     if let Some(events) = events {
         events.attach(&served.filesystem);
     }
-    let session = served.handshake(device, runtime.clone())?;
     served.start(session, options, runtime)?;
     Ok(served)
 }
@@ -101,35 +105,46 @@ pub(crate) fn serve_filesystem(
 type FuseSession = fuser::Session<adapter::Adapter>;
 
 impl Served {
-    fn new(filesystem: Arc<Filesystem>, device: File, helper: Option<ReplayHelper>) -> Served {
+    /// Performs the FUSE handshake: reads the INIT request from `channel` and replies.
+    fn new(
+        filesystem: Arc<Filesystem>,
+        device: File,
+        helper: Option<ReplayHelper>,
+        channel: OwnedFd,
+        runtime: Handle,
+    ) -> io::Result<(Served, FuseSession)> {
         let device = Arc::new(device);
         let helper = helper.map(Arc::new);
-        if let Some(helper) = helper.clone() {
-            filesystem.attach(Arc::new(notify::MountedKernel::new(device.clone(), helper)));
-        }
-        Served {
-            router: Arc::new(Router::new(helper.clone())),
-            filesystem,
-            device,
-            is_disconnected: Arc::default(),
-            finished: watch::Sender::new(false),
-            helper,
-        }
-    }
-
-    /// Performs the FUSE handshake: reads the INIT request from `channel` and replies.
-    fn handshake(&self, channel: OwnedFd, runtime: Handle) -> io::Result<FuseSession> {
+        let router = Arc::new(Router::new(helper.clone()));
+        let protocol = Arc::<OnceLock<Protocol>>::default();
         let adapter = adapter::Adapter {
-            filesystem: self.filesystem.clone(),
-            router: self.router.clone(),
+            filesystem: filesystem.clone(),
+            router: router.clone(),
             runtime,
+            protocol: protocol.clone(),
         };
         let mut config = fuser::Config::default();
         // A single thread preserves the kernel's order (a RELEASE before the next OPEN). Handlers
         // never block: they start tasks.
         config.n_threads = Some(1);
-        // The adapter checks the user. `fuser` would refuse the FLUSH of an inherited descriptor.
-        fuser::Session::from_fd(adapter, channel, fuser::SessionACL::All, config)
+        // The adapter checks the user, since `fuser` would refuse fstat(2) of an inherited descriptor.
+        let session = fuser::Session::from_fd(adapter, channel, fuser::SessionACL::All, config)?;
+
+        if let Some(helper) = helper.clone() {
+            let kernel = notify::MountedKernel::new(session.notifier(), device.clone(), helper);
+            filesystem.attach(Arc::new(kernel));
+        }
+        let served = Served {
+            filesystem,
+            router,
+            device,
+            notifier: session.notifier(),
+            protocol: *protocol.get().expect("the handshake has called `init`"),
+            is_disconnected: Arc::default(),
+            finished: watch::Sender::new(false),
+            helper,
+        };
+        Ok((served, session))
     }
 
     /// Starts the background tasks, and the thread that reads the kernel's requests.

@@ -46,7 +46,7 @@ pub mod take_over {
     use super::{Caller, Filesystem, LockRequest, Result};
     use crate::formats::{Decoder, encode};
     use crate::fuse::call::Call;
-    use crate::locks::queues::RequestId;
+    use crate::kernel::RequestId;
 
     pub async fn pause_replay(fs: &Filesystem) -> impl Send + use<> {
         fs.replayer.pause().await

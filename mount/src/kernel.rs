@@ -19,6 +19,9 @@ pub(crate) type InodeNo = u64;
 /// The number that the mount gives an open file or directory: `fh` in FUSE.
 pub(crate) type HandleNo = u64;
 
+/// The ID of a request of the kernel: `unique` in FUSE.
+pub(crate) type RequestId = u64;
+
 /// A thread ID in the mount's PID namespace, or [`NO_THREAD`].
 pub(crate) type ThreadId = u32;
 
@@ -46,7 +49,7 @@ pub trait Timer: Send + Sync + 'static {
 
 /// The kernel that serves the mountpoint.
 pub trait Kernel: Send + Sync + 'static {
-    /// Invalidates cached data at once. Fails with `ENOENT` for an unknown inode.
+    /// Invalidates cached data at once.
     fn forget(&self, what: Forget) -> io::Result<()>;
 
     /// Raises the `i_size` of a file, whose last byte is `last`. Waits for pending reads.

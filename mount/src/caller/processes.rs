@@ -94,8 +94,8 @@ pub trait Processes: Send + Sync + 'static {
         self.is_apart(process, device, file)
     }
 
-    /// Returns whether a thread requests a POSIX lock, as opposed to a flock or an OFD lock. The
-    /// requests that the mount gets do not tell them apart.
+    /// Returns whether a thread requests a POSIX lock, as opposed to an OFD lock. The requests that
+    /// the mount gets do not tell them apart.
     fn wants_process_lock(&self, thread: ThreadId) -> bool;
 
     /// Returns whether a thread is blocked in unlink(2) or rmdir(2); `None` for other calls, or if

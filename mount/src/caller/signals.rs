@@ -1,14 +1,22 @@
-//! Detects signals of threads that wait for a FUSE reply. The kernel sends an INTERRUPT request for
-//! each, but `fuser` does not pass it on, so this module reads `/proc`.
+//! Detects signals of threads that wait for a FUSE reply.
+//!
+//! The kernel's [INTERRUPT](super::interrupt) reports the first signal, which ends the wait for a
+//! lock. Other waits end only for some signals, so they poll `/proc` from then on. Two kinds of
+//! calls get no INTERRUPT, and poll from the start:
+//!
+//! - those for which the kernel may send none, such as the FLUSH of an exiting thread;
+//! - lock requests that a predecessor has read. It may have read their INTERRUPT too, and `fuser`
+//!   delivers none for a request that it has not read itself.
 
 use std::time::Duration;
 
 use procfs_core::process::{Stat, StatFlags, Status};
 
+use super::interrupt::Interrupt;
 use super::{Caller, exists, read_proc, stat_of, status_of, threads_of};
 use crate::kernel::{NO_THREAD, ThreadId};
 
-/// The interval between checks of a waiting thread.
+/// The interval between checks of a waiting thread, and the time that a call gets in any case.
 const INTERVAL: Duration = Duration::from_millis(20);
 
 /// The longest interval while a thread waits. Hundreds may wait for a lock for hours, and at
@@ -19,14 +27,22 @@ const INTERVAL_MAX: Duration = Duration::from_millis(200);
 /// anyway. Commits take that long only in an outage.
 const EXIT_POLLS_MAX: u32 = 50;
 
-/// Waits until this thread has a pending signal or has ended. Never returns for [`NO_THREAD`], which is
-/// in another PID namespace.
-pub(crate) async fn interrupted(thread: ThreadId) {
-    let mut checks = InterruptChecks::default();
-    wait_for(thread, |signals| checks.next_pause(signals)).await;
+/// Waits until the thread of a blocking lock request has a pending signal or has ended. Never
+/// returns for `None`, a request that does not block.
+pub(crate) async fn interrupted(waiting: Option<ThreadId>) {
+    let Some(thread) = waiting else { return std::future::pending().await };
+    let Some(interrupt) = Interrupt::current() else {
+        let mut checks = InterruptChecks::default();
+        return wait_for(thread, |signals| checks.next_pause(signals)).await;
+    };
+    // On a disk, no signal interrupts the request for a free lock. Leave the servers time to grant
+    // one, or a program with a fast timer would restart its call for ever.
+    let earliest = tokio::time::sleep(INTERVAL);
+    interrupt.arrived().await;
+    earliest.await;
 }
 
-/// The polling backoff of [`interrupted`].
+/// The polling backoff of [`interrupted`] without an INTERRUPT.
 #[derive(Default)]
 struct InterruptChecks {
     /// The current polling interval, which doubles while the thread has no signal.
@@ -80,10 +96,14 @@ pub(crate) async fn asked_to_stop(thread: ThreadId) {
     .await;
 }
 
-/// Polls a thread's signals until `next_pause` returns `None`.
+/// Polls a thread's signals until `next_pause` returns `None`. Begins at the call's INTERRUPT, if it
+/// can get one.
 async fn wait_for(thread: ThreadId, mut next_pause: impl FnMut(&Signals) -> Option<Duration>) {
     if thread == NO_THREAD {
         return std::future::pending().await;
+    }
+    if let Some(interrupt) = Interrupt::current() {
+        interrupt.arrived().await;
     }
     // Sleep first: most requests end before `/proc` has to be read.
     let mut next = Some(INTERVAL);
@@ -311,7 +331,7 @@ mod tests {
     #[tokio::test]
     async fn waiting_ends_when_the_thread_has_ended() {
         let thread = std::thread::spawn(|| nix::unistd::gettid().as_raw() as u32).join().unwrap();
-        interrupted(thread).await;
+        interrupted(Some(thread)).await;
         killed(thread).await;
     }
 }

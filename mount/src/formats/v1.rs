@@ -69,6 +69,7 @@ pub(crate) struct SavedMount {
     pub now: Duration,
     pub filesystem: SavedFilesystem,
     pub status_files: SavedHandles<Bytes>,
+    pub protocol: crate::fuse::protocol::Protocol,
 }
 
 #[derive(Serialize, Deserialize)]

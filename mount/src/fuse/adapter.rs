@@ -1,46 +1,48 @@
 //! Decodes the kernel's requests. Blocks only for a take-over: a request that must wait becomes a
 //! task. The defaults of `fuser` reject hard links, and make the kernel implement lseek,
-//! poll and copies.
+//! poll, statx and copies.
 
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Waker};
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use fuser::{
-    AccessFlags, BsdFileFlags, Errno, FileHandle, INodeNo, InitFlags, IoctlFlags, KernelConfig,
-    LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
-    Request, TimeOrNow, WriteFlags,
+    AccessFlags, Errno, FallocateFlags, FileHandle, FileType, INodeNo, IoctlFlags, KernelConfig,
+    LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyOpen, ReplyStatfs,
+    ReplyWrite, ReplyXattr, Request, RequestId, SecurityContext, SetAttr, WriteFlags, XattrFlags,
 };
 use tokio::runtime::Handle;
 use znodefs::recipe::LockMode;
 
 use super::call::Call;
+use super::protocol::Protocol;
 use super::reply::Reply;
 use super::route::Router;
 use crate::cache::listing::DirectoryEntry;
 use crate::caller::Caller;
 use crate::kernel::mutex::Mutex;
-use crate::kernel::{InodeNo, RawPid};
+use crate::kernel::{InodeNo, NO_PROCESS, RawPid};
 use crate::locks::queues::LockRequest;
-use crate::locks::table::LockKey;
+use crate::locks::table::{LockKey, Range};
 use crate::metadata::AttributeChange;
 use crate::naming::flags::without_incidental;
 use crate::ops::Filesystem;
 use crate::ops::rename::RenameKind;
 
-/// The maximum length of a write, so that one request can write a whole value.
-const WRITE_LENGTH_MAX: u32 = 1 << 20;
+/// The range of a flock, as the kernel gives it for an fcntl lock on a whole file.
+const WHOLE_FILE: Range = (0, i64::MAX as u64);
 
 pub(super) struct Adapter {
     pub filesystem: Arc<Filesystem>,
     pub router: Arc<Router>,
     pub runtime: Handle,
+    /// Set by the handshake.
+    pub protocol: Arc<OnceLock<Protocol>>,
 }
 
 impl Adapter {
@@ -58,17 +60,14 @@ impl Adapter {
     /// Polls a call on the FUSE thread until it must wait, and only then spawns a task. So calls
     /// begin in the kernel's order.
     fn start(&self, request: &Request, inode: INodeNo, call: Call, reply: Reply) {
-        if !self.admits(request.uid(), inode.0, &call) {
+        let caller = Caller::of(request);
+        if !self.admits(caller.uid, inode.0, &call) {
             return reply.fail(Errno::EACCES);
         }
 
-        let mut work = Box::pin(self.router.admit(
-            &self.filesystem,
-            Caller::of(request),
-            inode.0,
-            call,
-            reply,
-        ));
+        let id = Some(request.request_id().0);
+        let mut work =
+            Box::pin(self.router.admit(&self.filesystem, id, caller, inode.0, call, reply));
 
         let _runtime = self.runtime.enter();
         self.router.gate.occupy(|| {
@@ -83,31 +82,14 @@ impl Adapter {
 
 impl fuser::Filesystem for Adapter {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        let wanted = [
-            // The open request includes the truncation, so that it is committed together with the
-            // writes.
-            InitFlags::FUSE_ATOMIC_O_TRUNC,
-            // Allows parallel operations in a directory.
-            InitFlags::FUSE_PARALLEL_DIROPS,
-            // The mode and the umask arrive separately. Together they distinguish tar's ordinary
-            // O_NONBLOCK from the O_NONBLOCK that requests a sequential znode.
-            InitFlags::FUSE_DONT_MASK,
-            // Files never have set-user-ID bits that a write would clear.
-            InitFlags::FUSE_HANDLE_KILLPRIV_V2,
-            // Allows shared mappings of files that bypass the page cache.
-            InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
-            // Locks apply across machines.
-            InitFlags::FUSE_POSIX_LOCKS,
-            InitFlags::FUSE_FLOCK_LOCKS,
-        ];
-        for capability in wanted {
-            if config.add_capabilities(capability).is_err() {
-                tracing::warn!(?capability, "not supported by the kernel's FUSE");
-            }
-        }
-        // Any lower limit of the kernel is acceptable.
-        let _ = config.set_max_write(WRITE_LENGTH_MAX);
-        let _ = config.set_max_background(64);
+        let protocol = Protocol::negotiate(config);
+        self.protocol.get_or_init(|| protocol);
+        Ok(())
+    }
+
+    /// The one FUSE thread has registered a request before it reads its INTERRUPT.
+    fn interrupt(&self, _: &Request, RequestId(id): RequestId) -> Result<(), Errno> {
+        self.router.interrupts.deliver(id);
         Ok(())
     }
 
@@ -134,20 +116,12 @@ impl fuser::Filesystem for Adapter {
         &self,
         request: &Request,
         inode: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        SetAttr { mode, uid, gid, size, atime, mtime, .. }: SetAttr,
         handle: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let mode = mode.map(bits);
         let change = AttributeChange { mode, uid, gid, size, atime, mtime };
         let call = Call::SetAttributes(handle.map(|handle| handle.0), change);
         self.start(request, inode, call, Reply::Attributes(reply));
@@ -158,12 +132,16 @@ impl fuser::Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         _rdev: u32,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        self.start(request, parent, Call::Mknod(name.into(), mode & !umask), Reply::Entry(reply));
+        let call = Call::Mknod(name.into(), type_bits(kind) | bits(mode - umask));
+        self.start(request, parent, call, Reply::Entry(reply));
     }
 
     fn mkdir(
@@ -171,11 +149,18 @@ impl fuser::Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        self.start(request, parent, Call::Mkdir(name.into(), mode & !umask), Reply::Entry(reply));
+        self.start(
+            request,
+            parent,
+            Call::Mkdir(name.into(), bits(mode - umask)),
+            Reply::Entry(reply),
+        );
     }
 
     fn symlink(
@@ -184,6 +169,8 @@ impl fuser::Filesystem for Adapter {
         parent: INodeNo,
         name: &OsStr,
         to: &Path,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let target = Bytes::copy_from_slice(to.as_os_str().as_bytes());
@@ -210,6 +197,7 @@ impl fuser::Filesystem for Adapter {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let kind = match flags {
@@ -227,7 +215,14 @@ impl fuser::Filesystem for Adapter {
         self.start(request, parent, call, Reply::Empty(reply));
     }
 
-    fn open(&self, request: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
         self.start(request, inode, Call::Open(flags.0), Reply::Open(reply));
     }
 
@@ -236,15 +231,18 @@ impl fuser::Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let call = Call::Create {
             name: name.into(),
-            mode: mode & !umask,
-            flags: without_incidental(flags, mode, umask),
+            mode: libc::S_IFREG | bits(mode - umask),
+            flags: without_incidental(flags.0, bits(mode), bits(umask)),
         };
         self.start(request, parent, call, Reply::Create(reply));
     }
@@ -384,11 +382,12 @@ impl fuser::Filesystem for Adapter {
         inode: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
-        let call = Call::SetXattr(name.into(), Some(value.into()), flags);
+        let call = Call::SetXattr(name.into(), Some(value.into()), flags.bits());
         self.start(request, inode, call, Reply::Empty(reply));
     }
 
@@ -419,14 +418,21 @@ impl fuser::Filesystem for Adapter {
         owner: LockOwner,
         start: u64,
         end: u64,
-        kind: i32,
-        process: RawPid,
+        kind: LockType,
         reply: ReplyLock,
     ) {
         let Some(mode) = lock_mode(kind) else { return reply.error(Errno::EINVAL) };
         let key = LockKey { inode: inode.0, owner: owner.0 };
         let range = (start, end);
-        let wanted = LockRequest { key, handle: handle.0, range, mode, process, waiting: None };
+        let wanted = LockRequest {
+            key,
+            handle: handle.0,
+            range,
+            mode,
+            process: NO_PROCESS,
+            waiting: None,
+            is_flock: false,
+        };
         self.start(request, inode, Call::TestLock(wanted), Reply::Lock(reply, range));
     }
 
@@ -438,7 +444,7 @@ impl fuser::Filesystem for Adapter {
         owner: LockOwner,
         start: u64,
         end: u64,
-        kind: i32,
+        kind: LockType,
         process: RawPid,
         sleep: bool,
         reply: ReplyEmpty,
@@ -446,14 +452,47 @@ impl fuser::Filesystem for Adapter {
         let key = LockKey { inode: inode.0, owner: owner.0 };
         let range = (start, end);
         let waiting = sleep.then_some(request.pid());
-        let call = match lock_mode(kind) {
-            Some(mode) => Call::Lock {
-                id: request.unique().0,
-                request: LockRequest { key, handle, range, mode, process, waiting },
-            },
-            None if kind == libc::F_UNLCK => Call::Unlock(key, handle, range),
-            None => return reply.error(Errno::EINVAL),
-        };
+        let wanted = lock_mode(kind).map(|mode| LockRequest {
+            key,
+            handle,
+            range,
+            mode,
+            process,
+            waiting,
+            is_flock: false,
+        });
+        let id = request.request_id().0;
+        let call =
+            wanted.map_or(Call::Unlock(key, handle, range), |request| Call::Lock { id, request });
+        self.start(request, inode, call, Reply::Empty(reply));
+    }
+
+    fn flock(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        FileHandle(handle): FileHandle,
+        owner: LockOwner,
+        kind: LockType,
+        process: RawPid,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let key = LockKey { inode: inode.0, owner: owner.0 };
+        let range = WHOLE_FILE;
+        let waiting = sleep.then_some(request.pid());
+        let wanted = lock_mode(kind).map(|mode| LockRequest {
+            key,
+            handle,
+            range,
+            mode,
+            process,
+            waiting,
+            is_flock: true,
+        });
+        let id = request.request_id().0;
+        let call =
+            wanted.map_or(Call::Unlock(key, handle, range), |request| Call::Lock { id, request });
         self.start(request, inode, call, Reply::Empty(reply));
     }
 
@@ -478,18 +517,35 @@ impl fuser::Filesystem for Adapter {
         _: FileHandle,
         _offset: u64,
         _length: u64,
-        _mode: i32,
+        _: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         self.start(request, inode, Call::Allocate, Reply::Empty(reply));
     }
 }
 
-/// Converts the lock type of fcntl(2).
-fn lock_mode(kind: i32) -> Option<LockMode> {
+/// Returns `None` for an unlock.
+fn lock_mode(kind: LockType) -> Option<LockMode> {
     match kind {
-        libc::F_RDLCK => Some(LockMode::Shared),
-        libc::F_WRLCK => Some(LockMode::Exclusive),
-        _ => None,
+        LockType::Read => Some(LockMode::Shared),
+        LockType::Write => Some(LockMode::Exclusive),
+        LockType::Unlock => None,
+    }
+}
+
+fn bits(mode: Mode) -> u32 {
+    mode.bits().into()
+}
+
+/// Returns the `S_IFMT` bits of a mode.
+fn type_bits(kind: FileType) -> u32 {
+    match kind {
+        FileType::RegularFile => libc::S_IFREG,
+        FileType::Directory => libc::S_IFDIR,
+        FileType::Symlink => libc::S_IFLNK,
+        FileType::NamedPipe => libc::S_IFIFO,
+        FileType::CharDevice => libc::S_IFCHR,
+        FileType::BlockDevice => libc::S_IFBLK,
+        FileType::Socket => libc::S_IFSOCK,
     }
 }

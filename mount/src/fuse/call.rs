@@ -7,8 +7,8 @@ use bytes::Bytes;
 use fuser::FileAttr;
 
 use crate::cache::listing::DirectoryEntry;
-use crate::kernel::{HandleNo, InodeNo};
-use crate::locks::queues::{LockRequest, Obstacle, RequestId};
+use crate::kernel::{HandleNo, InodeNo, RequestId};
+use crate::locks::queues::{LockRequest, Obstacle};
 use crate::locks::table::{LockKey, Range};
 use crate::metadata::AttributeChange;
 use crate::ops::cacheable::LookupOutcome;
@@ -122,6 +122,12 @@ impl Call {
             Call::TestLock(_) | Call::Lock { .. } | Call::Unlock(..) => true,
             _ => false,
         }
+    }
+
+    /// Returns whether the kernel sends an INTERRUPT if the caller is killed. An exiting thread gets
+    /// no more signals while it closes its files, and no thread waits for a read-ahead.
+    pub(crate) fn gets_interrupt(&self) -> bool {
+        !matches!(self, Call::Flush(..) | Call::Release(_) | Call::Read { is_paged: true, .. })
     }
 
     /// Returns the name in the call's directory that it looks up, creates, removes or moves away.

@@ -375,7 +375,7 @@ impl<'a> PendingCall<'a> {
             return Errno::ETIMEDOUT;
         }
 
-        // The mount cannot see the signals of a caller in another PID namespace, so that caller
+        // The mount cannot see which signal a caller in another PID namespace has, so that caller
         // gets a timeout instead.
         tokio::select! {
             biased;

@@ -5,14 +5,15 @@ use std::io::Write;
 use std::sync::Arc;
 
 use fuser::{
-    Errno, FileHandle, FopenFlags, Generation, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
+    Errno, FileHandle, FopenFlags, Generation, LockType, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite,
+    ReplyXattr,
 };
 use znodefs::recipe::LockMode;
 
 use super::call::{Answer, Space};
+use crate::kernel::RequestId;
 use crate::kernel::mutex::Mutex;
-use crate::locks::queues::RequestId;
 use crate::locks::table::Range;
 use crate::naming::NAME_LENGTH_MAX;
 use crate::ops::cacheable::LookupOutcome;
@@ -102,11 +103,14 @@ impl Reply {
                 );
             }
             (Reply::Lock(reply, (start, end)), Answer::Obstacle(None)) => {
-                reply.locked(start, end, libc::F_UNLCK, 0)
+                reply.locked(start, end, LockType::Unlock, 0)
             }
             (Reply::Lock(reply, _), Answer::Obstacle(Some(obstacle))) => {
-                let kind =
-                    if obstacle.mode == LockMode::Shared { libc::F_RDLCK } else { libc::F_WRLCK };
+                let kind = if obstacle.mode == LockMode::Shared {
+                    LockType::Read
+                } else {
+                    LockType::Write
+                };
                 // Every lock applies to the whole file.
                 reply.locked(0, i64::MAX as u64, kind, obstacle.process);
             }

@@ -18,11 +18,12 @@ use super::status::{self, Status};
 use super::{page_leases, replay};
 use crate::cache::ROOT;
 use crate::cache::view::sweeps::Sweeper;
+use crate::caller::interrupt::{self, Interrupts};
 use crate::caller::{Caller, warn_invisible};
 use crate::failure::{Failure, Result};
 use crate::files::close_queue::QueuedClose;
 use crate::inotify::supervisor::ReplayHelper;
-use crate::kernel::{Forget, HandleNo, InodeNo, NO_THREAD};
+use crate::kernel::{Forget, HandleNo, InodeNo, NO_THREAD, RequestId};
 use crate::naming::has_suffix;
 use crate::ops::cacheable::{self, LookupOutcome, Validity};
 use crate::ops::estale::EstaleCheck;
@@ -38,6 +39,7 @@ pub(crate) struct Router {
     pub(super) status: Status,
     pub gate: Arc<Gate>,
     pub waiters: Waiters,
+    pub(super) interrupts: Arc<Interrupts>,
     pub signals: Arc<dyn Signals>,
     helper: Option<Arc<ReplayHelper>>,
 }
@@ -56,28 +58,34 @@ impl Router {
             status: Status::new(helper.clone()),
             gate: Arc::default(),
             waiters: Waiters::default(),
+            interrupts: Arc::default(),
             signals: Arc::new(ProcSignals),
             helper,
         }
     }
 
     /// Returns a future that serves a FUSE request. The request counts as pending, and so delays a
-    /// take-over, from now until the future ends.
+    /// take-over, from now until the future ends. `id` is `None` for a request that a
+    /// predecessor has read.
     pub(super) fn admit(
         self: &Arc<Self>,
         fs: &Arc<Filesystem>,
+        id: Option<RequestId>,
         caller: Caller,
         inode: InodeNo,
         call: Call,
         reply: Reply,
     ) -> impl Future<Output = ()> + use<> {
         let admitted = self.gate.admit();
+        let interruptible =
+            id.filter(|_| call.gets_interrupt()).map(|id| self.interrupts.expect(id));
         let router = self.clone();
         let fs = fs.clone();
         async move {
-            router
-                .serve(&fs, caller, inode, &call, |answer| deliver(&fs, caller, answer, reply))
-                .await;
+            let reply = |answer| deliver(&fs, caller, answer, reply);
+            // Pinned, so that the large future is not moved into the scope.
+            let served = pin!(router.serve(&fs, caller, inode, &call, reply));
+            interrupt::scope(interruptible.as_ref(), served).await;
             drop(admitted);
         }
     }
@@ -163,7 +171,8 @@ impl Router {
     /// Continues the closes that a predecessor has answered and not finished.
     pub(crate) fn resume_flushes(self: &Arc<Self>, fs: &Arc<Filesystem>) {
         for ((caller, key), handle) in fs.committer.closes.answered_flushes() {
-            tokio::spawn(self.admit(fs, caller, key.inode, Call::Flush(key, handle), Reply::Sent));
+            let call = Call::Flush(key, handle);
+            tokio::spawn(self.admit(fs, None, caller, key.inode, call, Reply::Sent));
         }
     }
 

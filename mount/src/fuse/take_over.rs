@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 
 use super::call::Call;
 pub(crate) use super::gate::ClosedGate;
+use super::protocol::Protocol;
 use super::reply::Reply;
 use super::{FuseSession, Served};
 use crate::formats::Extensions;
@@ -74,7 +75,7 @@ impl Served {
         if self.router.waiters.time_out_doubts() {
             return Ok(());
         }
-        super::notify::resend(&self.device)?;
+        self.notifier.resend()?;
         self.router.waiters.recalled.notify_waiters();
         Ok(())
     }
@@ -88,7 +89,15 @@ impl Served {
     pub(crate) fn save(&self) -> (SavedMount, Extensions) {
         let (filesystem, extensions) = self.filesystem.save();
         let status_files = self.router.status.open.save(Bytes::clone);
-        (SavedMount { now: self.filesystem.tree.now(), filesystem, status_files }, extensions)
+        (
+            SavedMount {
+                now: self.filesystem.tree.now(),
+                filesystem,
+                status_files,
+                protocol: self.protocol,
+            },
+            extensions,
+        )
     }
 }
 
@@ -109,8 +118,7 @@ impl Successor {
         helper: Option<ReplayHelper>,
         (saved, extensions): (SavedMount, Extensions),
     ) -> io::Result<Successor> {
-        let served = Served::new(filesystem, device, helper);
-        let session = continue_session(&served)?;
+        let (served, session) = continue_session(filesystem, device, helper, saved.protocol)?;
         served.router.status.open.load(saved.status_files, |_, text| text);
         let inherited = served.filesystem.load(saved.filesystem, extensions);
         Ok(Successor { served, session, options, inherited })
@@ -139,6 +147,7 @@ impl Successor {
             let inode = waiter.request.key.inode;
             tokio::spawn(served.router.admit(
                 &served.filesystem,
+                None,
                 waiter.caller,
                 inode,
                 call,
@@ -153,26 +162,19 @@ impl Successor {
 /// Creates a `fuser` session on an inherited device. `fuser` always waits for INIT, which the
 /// kernel sends only once. So it reads a synthetic INIT from a socket, whose descriptor dup3(2)
 /// then replaces with the device.
-fn continue_session(served: &Served) -> io::Result<FuseSession> {
+fn continue_session(
+    filesystem: Arc<Filesystem>,
+    device: File,
+    helper: Option<ReplayHelper>,
+    protocol: Protocol,
+) -> io::Result<(Served, FuseSession)> {
     let flags = SockFlag::SOCK_CLOEXEC;
     let (kernel, channel) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, flags)?;
-    nix::unistd::write(&kernel, &synthetic_init())?;
-    let session = served.handshake(channel, Handle::current())?;
+    nix::unistd::write(&kernel, &protocol.synthetic_init())?;
+    let (served, session) = Served::new(filesystem, device, helper, channel, Handle::current())?;
     let channel = session.as_fd().as_raw_fd();
     // SAFETY: both descriptors are open, and the session remains the only owner of its own.
     Errno::result(unsafe { libc::dup3(served.device.as_raw_fd(), channel, libc::O_CLOEXEC) })?;
-    Ok(session)
-}
-
-/// Returns a synthetic INIT request that offers every capability. The real kernel keeps the
-/// capabilities that it negotiated with the first mount process.
-fn synthetic_init() -> Vec<u8> {
-    const FUSE_INIT: u32 = 26;
-    const WORDS: usize = 26;
-    let mut words = [0; WORDS];
-    // `fuse_in_header`, with its length, opcode and ID.
-    words[..3].copy_from_slice(&[4 * WORDS as u32, FUSE_INIT, 1]);
-    // `fuse_init_in`, with the version, the read-ahead and the capabilities.
-    words[10..15].copy_from_slice(&[7, 40, 1 << 17, u32::MAX, u32::MAX]);
-    words.into_iter().flat_map(u32::to_ne_bytes).collect()
+    // A later release may know a capability that this one has not requested.
+    Ok((Served { protocol, ..served }, session))
 }

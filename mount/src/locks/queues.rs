@@ -23,7 +23,7 @@ use crate::caller::signals::interrupted;
 use crate::failure::{Failure, Result, require};
 use crate::formats::{convert, v1};
 use crate::kernel::mutex::{Mutex, MutexGuard, order};
-use crate::kernel::{HandleNo, InodeNo, NO_PROCESS, NO_THREAD, RawPid, ThreadId};
+use crate::kernel::{HandleNo, InodeNo, NO_PROCESS, RawPid, RequestId, ThreadId};
 use crate::tree::Tree;
 use take_over::{DuringOutage, TakeOverState, Waiter};
 
@@ -40,9 +40,6 @@ const ENTERED_MAX: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 /// The `PID:PROGRAM` of a holder whose process is unknown.
 pub(crate) const UNKNOWN_HOLDER: &str = "0:";
 
-/// The ID of a request of the kernel: `unique` in FUSE.
-pub(crate) type RequestId = u64;
-
 /// A lock request of a process.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct LockRequest {
@@ -55,6 +52,8 @@ pub struct LockRequest {
     pub process: RawPid,
     /// The waiting thread; `None` for nonblocking requests.
     pub waiting: Option<ThreadId>,
+    /// Whether the request comes from flock(2), as opposed to fcntl(2). Their locks conflict.
+    pub is_flock: bool,
 }
 
 /// A conflicting lock.
@@ -171,7 +170,6 @@ impl Queues {
         shared_before: Option<LockTicket>,
     ) -> Result<LockTicket> {
         let Waiter { id, request, .. } = waiter;
-        let thread = request.waiting.unwrap_or(NO_THREAD);
         let (_waiting, inherited) = self.begin_waiting(waiter);
         let (result, mut granted) = oneshot::channel();
         let attempt = PendingLock { queues: self.clone(), queue, id, request, shared_before };
@@ -184,7 +182,7 @@ impl Queues {
             tokio::select! {
                 biased;
                 cleanup = self.remove_leftovers(during_outage) => cleanup?,
-                () = interrupted(thread) => return Err(Errno::EINTR.into()),
+                () = interrupted(request.waiting) => return Err(Errno::EINTR.into()),
             }
 
             let now = self.tree.now();
@@ -199,7 +197,7 @@ impl Queues {
         tokio::select! {
             biased;
             result = &mut granted => result.unwrap_or(Err(Errno::EIO.into())),
-            () = interrupted(thread) => {
+            () = interrupted(request.waiting) => {
                 granted.close();
                 // The lock may have been granted at the same moment.
                 granted.try_recv().unwrap_or(Err(Errno::EINTR.into()))
@@ -427,7 +425,7 @@ impl PendingLock {
     }
 }
 
-convert!(struct LockRequest = v1::LockRequest { key, handle, range, mode, process, waiting });
+convert!(struct LockRequest = v1::LockRequest { key, handle, range, mode, process, waiting, is_flock });
 
 #[cfg(test)]
 mod tests {

@@ -19,10 +19,10 @@ use crate::caller::processes::{ProcessId, inspect};
 use crate::failure::{Result, require};
 use crate::files::policy::Trigger;
 use crate::files::{FileHandle, LockMark};
-use crate::kernel::{HandleNo, NO_PROCESS, RawPid};
+use crate::kernel::{HandleNo, NO_PROCESS, RawPid, RequestId};
 use crate::locks::holder::Holder;
 use crate::locks::queues::take_over::Waiter;
-use crate::locks::queues::{LockRequest, Obstacle, RequestId};
+use crate::locks::queues::{LockRequest, Obstacle};
 use crate::locks::registry::{Fence, Lock, LockKind};
 use crate::locks::table::{LockKey, Range};
 
@@ -57,8 +57,10 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
         }
     }
 
-    // Read `/proc` while the contender waits in the queue at the servers.
-    let owner = async { if is_new { owning_process(fs, caller).await } else { None } };
+    // Read `/proc` while the contender waits in the queue at the servers. A flock always belongs to
+    // the open file.
+    let needs_owner = is_new && !request.is_flock;
+    let owner = async { if needs_owner { owning_process(fs, caller).await } else { None } };
     let (granted, owner) = tokio::join!(biased; fs.locks.queues.lock(&path, waiter), owner);
     if granted.is_err() && !fs.locks.queues.table().holds(key) {
         // A failed upgrade to an exclusive lock has already released the shared lock.

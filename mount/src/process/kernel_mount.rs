@@ -1,7 +1,7 @@
 //! The kernel's side of a mount: mounts, unmounts, identifies mounts and replaces dead ones.
-//! `fuser` only serves the device. Its own mount function shows no subtype for root, fails where
-//! users may not open /dev/fuse but fusermount3 may, opens the mountpoint (which hangs on automount
-//! points), and cannot retry an unmount after EBUSY.
+//! `fuser` only serves the device. Its own mount function fails where users may not open /dev/fuse
+//! but fusermount3 may, opens the mountpoint (which hangs on automount points), and cannot replace
+//! a dead mount.
 
 use std::collections::BTreeMap;
 use std::ffi::{CString, OsStr};

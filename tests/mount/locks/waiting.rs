@@ -1,7 +1,7 @@
 //! Waiting for a lock: order, signals and timeouts.
 
 use nix::sys::signal::Signal;
-use znodefs_tests::{Background, World, Znoded, on_every_backend, wait_until};
+use znodefs_tests::{Background, Mount, Server, World, Znoded, on_every_backend, wait_until};
 
 const LIMIT: std::time::Duration = std::time::Duration::from_secs(20);
 const LOCK: &str = "/znodefs/locks/%2Ff";
@@ -83,6 +83,19 @@ print(\"locked\")'";
     drop(holder);
     waiter.wait_for("locked");
     assert_eq!(waiter.code(), 0);
+}
+
+#[test]
+fn a_signal_ends_the_wait_of_a_caller_outside_the_pid_namespace() {
+    let server = Znoded::start();
+    let world = &World::of(&server, &[]);
+    let _holder = holder_of(world);
+    let contained = Mount::in_pid_namespace(&server.address(), &[]);
+    let mut waiter = Background::start(&contained, "exec flock f true");
+    wait_for_contenders(world, 2);
+    waiter.process().signal(Signal::SIGTERM);
+    assert_eq!(waiter.code(), 128 + Signal::SIGTERM as i32);
+    wait_for_contenders(world, 1);
 }
 
 /// Linux gives SIGCHLD to the thread that has started the child.

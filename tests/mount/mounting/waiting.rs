@@ -182,6 +182,23 @@ fn only_a_signal_to_stop_ends_the_wait_and_cancels_the_change() {
     host.mount.sh("sync -d .; test -e x/kept").ok();
 }
 
+/// The kernel reports only the first signal of a request.
+#[test]
+fn a_kill_ends_a_wait_that_a_handled_signal_has_not_ended() {
+    let host = Host::new("hard", ":");
+    let mut pattern = host.start("trap : USR1; stand_by; echo d/*");
+    pattern.wait_for("ready");
+    host.cut();
+    host.go_on();
+    host.has_waiting(1);
+    pattern.process().signal(Signal::SIGUSR1);
+    // Nothing shows that the mount has decided not to interrupt.
+    std::thread::sleep(std::time::Duration::from_millis(300));
+    host.has_waiting(1);
+    pattern.process().signal(Signal::SIGKILL);
+    assert_eq!(pattern.code(), 128 + Signal::SIGKILL as i32);
+}
+
 #[test]
 fn a_lock_that_is_lost_during_the_wait_fences_and_a_bystander_keeps_its_data() {
     let host = Host::new("hard", ":");

@@ -114,6 +114,7 @@ pub(crate) struct LockRequest {
     pub mode: LockMode,
     pub process: u32,
     pub waiting: Option<u32>,
+    pub is_flock: bool,
 }
 
 #[derive(Serialize, Deserialize)]

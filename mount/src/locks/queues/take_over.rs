@@ -13,10 +13,11 @@ use znodefs::recipe::LockTicket;
 use znodefs::recipe::contender::Contender;
 use znodefs::{SessionId, path};
 
-use super::{LockRequest, Queues, RequestId, UNKNOWN_HOLDER};
+use super::{LockRequest, Queues, UNKNOWN_HOLDER};
 use crate::caller::Caller;
 use crate::formats::v1::SavedQueues;
 use crate::formats::{Convert, convert, v1};
+use crate::kernel::RequestId;
 use crate::kernel::mutex::Mutex;
 use crate::locks::table::LockTable;
 use crate::naming::OWN_ZNODE;

@@ -89,7 +89,8 @@ async fn a_lock_is_an_obstacle_until_its_unlock_or_close() {
     let (entry, Opened { handle, .. }) = mount.create("/f", libc::O_RDWR).await.unwrap();
     let (inode, range, mode) = (entry.attributes.ino.0, (0, 9), LockMode::Exclusive);
     let [holder, other] = [1, 2].map(|owner| LockKey { inode, owner });
-    let request = |key| LockRequest { key, handle, range, mode, process: 0, waiting: None };
+    let request =
+        |key| LockRequest { key, handle, range, mode, process: 0, waiting: None, is_flock: false };
     for is_closed in [false, true] {
         fs.lock(ROOT_USER, request(holder)).await.unwrap();
         assert!(fs.obstacle(request(other)).await.unwrap().is_some());

@@ -18,7 +18,15 @@ pub(super) async fn lock(
     (key, handle): (LockKey, u64),
     mode: LockMode,
 ) -> Result<(), Errno> {
-    let request = LockRequest { key, handle, range: (0, 9), mode, process: 0, waiting: None };
+    let request = LockRequest {
+        key,
+        handle,
+        range: (0, 9),
+        mode,
+        process: 0,
+        waiting: None,
+        is_flock: false,
+    };
     mount.call(key.inode, Call::Lock { id: 1, request }).await.map(drop)
 }
 

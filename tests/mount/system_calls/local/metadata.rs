@@ -65,6 +65,20 @@ print(time.time() - os.stat(M + '/d').st_mtime < 60)
     );
 }
 
+fn times_before_1970_keep_their_fractions(server: &mut dyn Server) {
+    compare(
+        server,
+        r#"
+def times(path):
+    return os.stat(path).st_atime_ns, os.stat(path).st_mtime_ns
+for number, set in enumerate([(-1, -1_250_000_000), (-2_000_000_000, -999_999_999)]):
+    put(f'{M}/{number}', 'x')
+    os.utime(f'{M}/{number}', ns=set)
+    print(times(f'{M}/{number}'), seen(lambda: times(f'{N}/{number}'), set))
+"#,
+    );
+}
+
 fn make_and_rsync_rely_on_times(server: &mut dyn Server) {
     compare(
         server,
@@ -182,6 +196,7 @@ shutil.rmtree(M + '/releases')
 
 on_every_server![
     a_time_set_by_a_program_is_kept_until_the_next_write,
+    times_before_1970_keep_their_fractions,
     make_and_rsync_rely_on_times,
     modes_are_stored_and_enforced,
     other_users_own_the_files_they_create,

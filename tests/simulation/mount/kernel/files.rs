@@ -55,7 +55,8 @@ impl Machine {
         } else {
             0
         };
-        let request = LockRequest { key, handle, range: WHOLE_FILE, mode, process, waiting };
+        let request =
+            LockRequest { key, handle, range: WHOLE_FILE, mode, process, waiting, is_flock: true };
         let id = self.last_request.fetch_add(1, Ordering::Relaxed) + 1;
         loop {
             let fs = self.filesystem();
