@@ -1,5 +1,5 @@
 //! Process-level code shared by `znoded`, `znode-mount` and `znode`: logging ([`log`]), standard
-//! output ([`output`]), the limit of file descriptors ([`descriptors`]), unused memory
+//! output ([`output`]), file descriptors ([`descriptors`]), unused memory
 //! ([`memory`]), the table of mounts ([`mount_table`]), shell completion and manual pages
 //! ([`packaging`]), systemd ([`service_manager`]), and ports for monitoring ([`socket`],
 //! [`newcomers`], [`http`], [`metrics`]).

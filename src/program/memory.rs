@@ -75,7 +75,5 @@ fn return_unused() {
 fn resident() -> usize {
     let pages = std::fs::read_to_string("/proc/self/statm").ok();
     let pages = pages.and_then(|text| text.split(' ').nth(1)?.parse::<usize>().ok());
-    // SAFETY: reads a system constant.
-    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
-    pages.unwrap_or(0) * usize::try_from(page).unwrap_or(0)
+    pages.unwrap_or(0) * rustix::param::page_size()
 }

@@ -1,14 +1,11 @@
 //! Fits text to the terminal. What goes into a pipe or a file is never changed.
 
 use std::io;
-use std::os::fd::AsRawFd;
 
 /// Returns the number of columns if standard output is a terminal that knows them.
 pub fn width() -> Option<usize> {
-    let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
-    // SAFETY: the request writes one `winsize`, which outlives the call.
-    let result = unsafe { libc::ioctl(io::stdout().as_raw_fd(), libc::TIOCGWINSZ, &raw mut size) };
-    (result == 0 && size.ws_col > 0).then_some(size.ws_col.into())
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
+    (size.ws_col > 0).then_some(size.ws_col.into())
 }
 
 /// Breaks a text at spaces into lines of at most `width` characters. A longer word stays whole.

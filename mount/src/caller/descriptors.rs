@@ -14,7 +14,6 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::sync::LazyLock;
 
 use lru::LruCache;
-use nix::NixPath;
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, openat};
 use nix::sys::stat::Mode;
@@ -110,12 +109,8 @@ struct Place<'a> {
 /// readlink(2) sends the mount no request.
 fn is_pathless(Place { directory, name }: Place) -> bool {
     let mut target = [0_u8; 16];
-    let length = target.len();
-    let start = target.as_mut_ptr().cast();
-    // SAFETY: the call writes at most `length` bytes. After an error, `target` stays empty.
-    let _ = name.with_nix_path(|name| unsafe {
-        libc::readlinkat(directory.as_raw_fd(), name.as_ptr(), start, length)
-    });
+    // After an error, `target` stays empty.
+    let _ = rustix::fs::readlinkat_raw(directory, name, &mut target);
     target.starts_with(b"socket:")
         || target.starts_with(b"pipe:")
         || target.starts_with(b"anon_inode:")

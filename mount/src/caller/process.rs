@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use fuser::Errno;
 use lru::LruCache;
-use nix::errno::Errno::{EMFILE, ENFILE, ENOMEM, ENOSYS};
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
 use procfs_core::process::Stat;
@@ -198,8 +197,9 @@ impl Processes for Proc {
     }
 
     fn watch(&self, process: ProcessId) -> Result<Waiting<()>, Errno> {
-        let pidfd = pidfd_open(Pid::from_raw(process.pid as i32)).map_err(|errno| match errno {
-            EMFILE | ENFILE | ENOMEM | ENOSYS => Errno::from_i32(errno as i32),
+        let pidfd = pidfd_open(Pid::from_raw(process.pid as i32));
+        let pidfd = pidfd.map_err(|errno| match Errno::from_i32(errno.raw_os_error()) {
+            errno @ (Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM | Errno::ENOSYS) => errno,
             _ => Errno::ESRCH,
         })?;
         if !self.runs(process) {

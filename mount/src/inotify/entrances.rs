@@ -11,11 +11,12 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 use nix::sys::statfs::fstatfs;
+use rustix::fs::{AtFlags, StatxFlags, statx};
 
 use crate::caller::mounts::{MountEntry, foreign_mounts_of, mounts_of};
 use crate::kernel::Timer;
 use crate::kernel::mutex::Mutex;
-use crate::kernel::system::{SystemTimer, statx};
+use crate::kernel::system::SystemTimer;
 
 /// A magic `f_files` that statfs(2) returns only to the mount's own helper, which recognizes its
 /// file system by it. The device number is not enough, since the kernel reuses it after an unmount.
@@ -89,7 +90,7 @@ fn open_root(mountpoint: &Path, device: (u32, u32)) -> Option<OwnedFd> {
     // With O_DIRECTORY, an automount point would be mounted again.
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let root = open(mountpoint, flags, Mode::empty()).ok()?;
-    let flags = libc::AT_EMPTY_PATH | libc::AT_STATX_DONT_SYNC;
-    let found = statx(&root, Path::new(""), flags, libc::STATX_TYPE).ok()?;
+    let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+    let found = statx(&root, "", flags, StatxFlags::TYPE).ok()?;
     ((found.stx_dev_major, found.stx_dev_minor) == device).then_some(root)
 }

@@ -1,19 +1,18 @@
-//! The system's clocks, the system calls that `nix` does not wrap, and our own child processes.
+//! The system's clocks, comparisons of descriptors, and our own child processes.
 
 use std::ffi::{CStr, OsString};
 use std::io::{self, Read, Write};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
-use nix::NixPath;
-use nix::errno::Errno;
 use nix::sys::signal::{SigHandler, Signal, signal};
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use nix::unistd::Pid;
+use rustix::io::Errno;
+use rustix::process::PidfdFlags;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::Interest;
@@ -74,22 +73,10 @@ pub(crate) async fn sleep_on_timerfd(duration: Duration) {
     }
 }
 
-pub(crate) fn statx(at: impl AsFd, path: &Path, flags: i32, mask: u32) -> nix::Result<libc::statx> {
-    let mut found = MaybeUninit::<libc::statx>::zeroed();
-    // SAFETY: `path` is a C string and `found` has room for one statx; both outlive the call.
-    Errno::result(path.with_nix_path(|path| unsafe {
-        libc::statx(at.as_fd().as_raw_fd(), path.as_ptr(), flags, mask, found.as_mut_ptr())
-    })?)?;
-    // SAFETY: every bit pattern is a valid statx.
-    Ok(unsafe { found.assume_init() })
-}
-
 /// Requires Linux 5.3.
-pub(crate) fn pidfd_open(process: Pid) -> nix::Result<OwnedFd> {
-    // SAFETY: the call takes two numbers and accesses no memory.
-    let result = unsafe { libc::syscall(libc::SYS_pidfd_open, process.as_raw(), 0) };
-    // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
-    Errno::result(result).map(|descriptor| unsafe { OwnedFd::from_raw_fd(descriptor as RawFd) })
+pub(crate) fn pidfd_open(process: Pid) -> Result<OwnedFd, Errno> {
+    let process = rustix::process::Pid::from_raw(process.as_raw().max(0)).ok_or(Errno::SRCH)?;
+    rustix::process::pidfd_open(process, PidfdFlags::empty())
 }
 
 /// A descriptor of a thread or process.

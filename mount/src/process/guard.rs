@@ -18,11 +18,9 @@ use std::io::{self, BufReader};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, ExitCode, Stdio};
-use std::ptr::null_mut;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use nix::NixPath;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::{Pid, getppid};
@@ -248,10 +246,7 @@ impl GuardSession {
     /// Sends the mount a request that needs no server, and does not wait for the answer.
     fn wake_mount(&self) {
         let Some(place) = self.armed.get().and_then(|identity| identity.locate()) else { return };
-        let list_attributes = move || {
-            // SAFETY: `place` is a C string, and with a size of 0 the call writes nothing.
-            place.with_nix_path(|place| unsafe { libc::listxattr(place.as_ptr(), null_mut(), 0) })
-        };
+        let list_attributes = move || rustix::fs::listxattr_query(place);
         let _ = std::thread::Builder::new().spawn(list_attributes);
     }
 

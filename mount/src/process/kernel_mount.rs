@@ -4,29 +4,28 @@
 //! a dead mount.
 
 use std::collections::BTreeMap;
-use std::ffi::{CString, OsStr};
+use std::ffi::OsStr;
 use std::fs::{File, TryLockError};
-use std::io::{self, IoSliceMut};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
-use std::os::unix::ffi::OsStrExt;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use nix::NixPath;
 use nix::errno::Errno;
-use nix::fcntl::AT_FDCWD;
 use nix::mount::{MntFlags, MsFlags};
-use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use nix::unistd::{getegid, geteuid};
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
+use rustix::net::RecvFlags;
+use znodefs::program::descriptors;
 
 use super::cli::Access;
 use znodefs::program::mount_table::is_of_dead_mount;
 
 use crate::caller::mounts::mounts_of;
-use crate::kernel::system::statx;
 
 pub(crate) const FUSE_DEVICE: &str = "/dev/fuse";
 
@@ -100,9 +99,10 @@ impl MountIdentity {
     /// Returns the identity of the top mount at `path`. Does not access the file system, so it
     /// works with dead and hanging mounts.
     pub(crate) fn at(path: &Path) -> io::Result<MountIdentity> {
-        let flags = libc::AT_STATX_DONT_SYNC | libc::AT_NO_AUTOMOUNT | libc::AT_SYMLINK_NOFOLLOW;
+        let flags = AtFlags::STATX_DONT_SYNC | AtFlags::NO_AUTOMOUNT | AtFlags::SYMLINK_NOFOLLOW;
         // Kernels before 6.8 ignore STATX_MNT_ID_UNIQUE and return the reusable mount ID.
-        let found = statx(AT_FDCWD, path, flags, libc::STATX_MNT_ID_UNIQUE)?;
+        let mask = StatxFlags::from_bits_retain(libc::STATX_MNT_ID_UNIQUE);
+        let found = statx(CWD, path, flags, mask)?;
         Ok(MountIdentity {
             id: found.stx_mnt_id,
             device: (found.stx_dev_major, found.stx_dev_minor),
@@ -124,8 +124,8 @@ impl MountIdentity {
 /// Asks the file system at `path` for a reply, bypassing the kernel's cache. Fails for a FUSE mount
 /// whose process has died.
 pub(crate) fn probe(path: &Path) -> io::Result<()> {
-    let flags = libc::AT_STATX_FORCE_SYNC | libc::AT_NO_AUTOMOUNT;
-    Ok(statx(AT_FDCWD, path, flags, libc::STATX_BASIC_STATS).map(drop)?)
+    let flags = AtFlags::STATX_FORCE_SYNC | AtFlags::NO_AUTOMOUNT;
+    Ok(statx(CWD, path, flags, StatxFlags::BASIC_STATS).map(drop)?)
 }
 
 /// Mounts with mount(2) if permitted, otherwise through fusermount3, and returns the device.
@@ -181,15 +181,8 @@ pub(crate) fn dead_mount(path: &Path) -> Option<MountIdentity> {
 }
 
 /// Returns a detached bind mount of `path`, without the mounts below it.
-pub(super) fn copy_mount(path: &Path) -> nix::Result<OwnedFd> {
-    let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC;
-    // SAFETY: `path` is a C string that outlives the call, which returns a new descriptor or -1.
-    let copy = path.with_nix_path(|path| unsafe {
-        libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags)
-    })?;
-    let copy = Errno::result(copy)?;
-    // SAFETY: the kernel has just made this descriptor for us, and nothing else knows it.
-    Ok(unsafe { OwnedFd::from_raw_fd(copy as RawFd) })
+pub(super) fn copy_mount(path: &Path) -> io::Result<OwnedFd> {
+    Ok(open_tree(CWD, path, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)?)
 }
 
 /// Replaces a dead mount with the new one that has just been mounted on top of it: moves the new
@@ -197,25 +190,17 @@ pub(super) fn copy_mount(path: &Path) -> nix::Result<OwnedFd> {
 /// never see the underlying directory. Linux before 6.5 lacks `MOVE_MOUNT_BENEATH`, and shows it
 /// between two system calls.
 fn replace(mountpoint: &Path, dead: MountIdentity) -> Result<(), UnmountError> {
-    let other = |error: Errno| UnmountError::Other(error.to_string());
-    let path = CString::new(mountpoint.as_os_str().as_bytes())
-        .map_err(|error| UnmountError::Other(error.to_string()))?;
+    let other = |error: io::Error| UnmountError::Other(error.to_string());
     let copy = copy_mount(mountpoint).map_err(other)?;
-    let attach = |flags: libc::c_uint| {
-        let flags = flags | libc::MOVE_MOUNT_F_EMPTY_PATH;
-        let from = copy.as_raw_fd();
-        let empty = c"".as_ptr();
-        // SAFETY: both paths are C strings that outlive the call.
-        let result = unsafe {
-            libc::syscall(libc::SYS_move_mount, from, empty, libc::AT_FDCWD, path.as_ptr(), flags)
-        };
-        Errno::result(result).map(drop).map_err(other)
+    let attach = |flags| {
+        let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | flags;
+        move_mount(&copy, "", CWD, mountpoint, flags).map_err(|errno| other(errno.into()))
     };
     let detach = MntFlags::UMOUNT_NOFOLLOW | MntFlags::MNT_DETACH;
-    nix::mount::umount2(mountpoint, detach).map_err(other)?;
-    let is_beneath = attach(libc::MOVE_MOUNT_BENEATH).is_ok();
+    nix::mount::umount2(mountpoint, detach).map_err(|errno| other(errno.into()))?;
+    let is_beneath = attach(MoveMountFlags::MOVE_MOUNT_BENEATH).is_ok();
     unmount(mountpoint, dead, Unmount::Detach)?;
-    if is_beneath { Ok(()) } else { attach(0) }
+    if is_beneath { Ok(()) } else { attach(MoveMountFlags::empty()) }
 }
 
 /// Mounts with mount(2). Returns `None` if that is not permitted, so that fusermount3 is needed.
@@ -292,25 +277,8 @@ fn mount_through_helper(request: &MountRequest) -> Result<OwnedFd, KernelMountEr
 
 /// Returns `None` if the other end was closed without sending a descriptor.
 pub(super) fn receive_descriptor(socket: &UnixStream) -> io::Result<Option<OwnedFd>> {
-    let mut byte = [0u8];
-    let mut buffers = [IoSliceMut::new(&mut byte)];
-    let mut space = nix::cmsg_space!(RawFd);
-    let message = loop {
-        let flags = MsgFlags::MSG_CMSG_CLOEXEC;
-        match recvmsg::<()>(socket.as_raw_fd(), &mut buffers, Some(&mut space), flags) {
-            Err(Errno::EINTR) => {}
-            result => break result?,
-        }
-    };
-    for control in message.cmsgs()? {
-        if let ControlMessageOwned::ScmRights(descriptors) = control
-            && let Some(&descriptor) = descriptors.first()
-        {
-            // SAFETY: the kernel has just made this descriptor for us, and nothing else knows it.
-            return Ok(Some(unsafe { OwnedFd::from_raw_fd(descriptor) }));
-        }
-    }
-    Ok(None)
+    descriptors::receive(socket.as_fd(), &mut [0], RecvFlags::empty())
+        .map(|(_, descriptor)| descriptor)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

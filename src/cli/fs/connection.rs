@@ -6,9 +6,8 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use nix::sys::socket::{
-    AddressFamily, MsgFlags, Shutdown, SockFlag, SockType, shutdown, socketpair,
-};
+use nix::sys::socket::{AddressFamily, Shutdown, SockFlag, SockType, shutdown, socketpair};
+use rustix::net::RecvFlags;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -52,7 +51,7 @@ impl Connection {
 
     /// Returns the next reply; `Failed` if the helper has ended. Cancel-safe.
     pub async fn receive(&self) -> Packet<Reply> {
-        let receive = |socket: &OwnedFd| link::receive(socket.as_fd(), MsgFlags::MSG_DONTWAIT);
+        let receive = |socket: &OwnedFd| link::receive(socket.as_fd(), RecvFlags::DONTWAIT);
         let packet = self.socket.async_io(Interest::READABLE, receive).await;
         packet.unwrap_or_else(|_| (Reply::Failed("the helper process has ended".into()), None))
     }

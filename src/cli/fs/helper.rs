@@ -18,8 +18,8 @@ use std::process::ExitCode;
 use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill};
-use nix::sys::socket::MsgFlags;
 use nix::unistd::{Pid, getppid};
+use rustix::net::RecvFlags;
 use znodefs::program::mount_table::is_of_dead_mount;
 
 use super::link::{self, Reply, Request};
@@ -93,7 +93,7 @@ pub fn main() -> ExitCode {
     close_inherited();
     pass_signals_to(parent);
 
-    while let Ok((request, file)) = link::receive(io::stdin().as_fd(), MsgFlags::empty()) {
+    while let Ok((request, file)) = link::receive(io::stdin().as_fd(), RecvFlags::empty()) {
         if !matches!(request, Request::Lock(_) | Request::Record | Request::Unlock) {
             // An orphan would no longer be fenced with the caller.
             let _ = prctl::set_pdeathsig(Signal::SIGKILL);

@@ -2,14 +2,16 @@
 //! with at most one descriptor. Both sides are the same program.
 
 use std::ffi::OsString;
-use std::io::{self, IoSlice, IoSliceMut};
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::io::{self, IoSlice};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
+use rustix::net::RecvFlags;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use znodefs::program::descriptors;
 
 /// Enough for the longest path, which JSON spells as numbers.
 const PACKET_LENGTH_MAX: usize = 64 * 1024;
@@ -96,19 +98,9 @@ pub fn send(
 /// Fails once the other side has ended.
 pub fn receive<T: DeserializeOwned>(
     socket: BorrowedFd<'_>,
-    flags: MsgFlags,
+    flags: RecvFlags,
 ) -> io::Result<Packet<T>> {
     let mut bytes = vec![0; PACKET_LENGTH_MAX];
-    let mut control = nix::cmsg_space!(RawFd);
-    let mut parts = [IoSliceMut::new(&mut bytes)];
-    let flags = flags | MsgFlags::MSG_CMSG_CLOEXEC;
-    let packet = recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(&mut control), flags)?;
-    let file = packet.cmsgs()?.find_map(|message| match message {
-        ControlMessageOwned::ScmRights(files) => files.first().copied(),
-        _ => None,
-    });
-    // SAFETY: the kernel has just created this descriptor.
-    let file = file.map(|file| unsafe { OwnedFd::from_raw_fd(file) });
-    let length = packet.bytes;
+    let (length, file) = descriptors::receive(socket, &mut bytes, flags)?;
     Ok((serde_json::from_slice(&bytes[..length])?, file))
 }

@@ -1,15 +1,14 @@
 //! Reads and replaces small files, so that a reader or a crash never meets half of one.
 
-use std::ffi::{CStr, CString};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
-use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use nix::errno::Errno;
 use nix::unistd::{User, geteuid};
+use rustix::buffer::spare_capacity;
+use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, lgetxattr};
+use rustix::io::Errno;
 
 use crate::cli::failure::Failure;
 
@@ -72,32 +71,23 @@ fn follow_links(path: &Path) -> io::Result<PathBuf> {
         }
         path = path.parent().unwrap_or(&path).join(fs::read_link(&path)?);
     }
-    Err(Errno::ELOOP.into())
+    Err(Errno::LOOP.into())
 }
 
 /// Gives a new file the POSIX ACL of an old one, or none, whatever its directory passes on.
 fn copy_acl(old: &Path, new: &File) -> io::Result<()> {
-    const NAME: &CStr = c"system.posix_acl_access";
+    const NAME: &str = "system.posix_acl_access";
     /// The maximum length of an extended attribute on Linux.
     const LENGTH_MAX: usize = 64 * 1024;
-    let old = CString::new(old.as_os_str().as_bytes())?;
-    let new = new.as_raw_fd();
-    let mut acl = vec![0_u8; LENGTH_MAX];
-    // SAFETY: the strings end with a null byte, and `acl` has at least the lengths that are passed.
-    let result = unsafe {
-        let length =
-            libc::lgetxattr(old.as_ptr(), NAME.as_ptr(), acl.as_mut_ptr().cast(), acl.len());
-        match Errno::result(length) {
-            Ok(length) => {
-                libc::fsetxattr(new, NAME.as_ptr(), acl.as_ptr().cast(), length as usize, 0)
-            }
-            Err(Errno::ENODATA) => libc::fremovexattr(new, NAME.as_ptr()),
-            Err(Errno::EOPNOTSUPP) => 0,
-            Err(errno) => return Err(errno.into()),
-        }
+    let mut acl = Vec::with_capacity(LENGTH_MAX);
+    let result = match lgetxattr(old, NAME, spare_capacity(&mut acl)) {
+        Ok(_) => fsetxattr(new, NAME, &acl, XattrFlags::empty()),
+        Err(Errno::NODATA) => fremovexattr(new, NAME),
+        Err(Errno::OPNOTSUPP) => Ok(()),
+        Err(errno) => Err(errno),
     };
-    match Errno::result(result) {
-        Ok(_) | Err(Errno::ENODATA) => Ok(()),
+    match result {
+        Ok(()) | Err(Errno::NODATA) => Ok(()),
         Err(errno) => Err(errno.into()),
     }
 }

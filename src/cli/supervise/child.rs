@@ -121,7 +121,7 @@ impl ChildCommand {
         let _ = nix::sys::prctl::set_child_subreaper(true);
         let earlier_children = process_tree::own_children();
         let mut terminal = Terminal::open();
-        let terminal_fd = terminal.as_mut().and_then(Terminal::hand_over_at_start);
+        let terminal_file = terminal.as_mut().and_then(Terminal::hand_over_at_start);
         let parent = getpid();
         let death_signal = line.death_signal;
         let (program, arguments) = line.command.split_first().expect("clap requires a program");
@@ -145,7 +145,7 @@ impl ChildCommand {
             if let Some(ends) = switch_fds {
                 kill_switch::aim_at_own_group(ends)?;
             }
-            if let Some(terminal) = terminal_fd {
+            if let Some(terminal) = &terminal_file {
                 // On failure the command starts in the background; `stopped` gives it the terminal
                 // later.
                 let _ = terminal::claim_foreground(terminal);
@@ -153,8 +153,8 @@ impl ChildCommand {
             Ok(())
         };
         // SAFETY: between fork and exec this only calls prctl, getppid, getpgrp, raise, fcntl,
-        // sigprocmask and tcsetpgrp, which are async-signal-safe. `terminal` and `kill_switch` keep
-        // the descriptors open.
+        // sigprocmask and tcsetpgrp, which are async-signal-safe. `kill_switch` keeps its
+        // descriptors open.
         unsafe { command.pre_exec(before_exec) };
         let process = command.spawn().map_err(not_started)?;
         let group = Pid::from_raw(process.id() as i32);

@@ -3,14 +3,14 @@
 
 use std::fs::File;
 use std::io::IsTerminal;
-use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use nix::unistd::{Pid, getpgrp, tcgetpgrp, tcsetpgrp};
 
 /// The controlling terminal.
 pub struct Terminal {
-    file: File,
+    file: Arc<File>,
     /// The command's process group is in the foreground.
     is_given: bool,
     /// The command gets the terminal whenever we are in the foreground.
@@ -24,7 +24,7 @@ impl Terminal {
         // In a pipeline, another program of our process group may be interactive. It keeps the
         // terminal until the command tries to use it.
         let is_wanted = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-        Some(Terminal { file, is_given: false, is_wanted })
+        Some(Terminal { file: Arc::new(file), is_given: false, is_wanted })
     }
 
     /// Returns whether our process group is in the foreground.
@@ -34,9 +34,9 @@ impl Terminal {
 
     /// Returns the descriptor that a new command passes to [`claim_foreground`], if it should have
     /// the terminal. The terminal then counts as given.
-    pub fn hand_over_at_start(&mut self) -> Option<RawFd> {
+    pub fn hand_over_at_start(&mut self) -> Option<Arc<File>> {
         self.is_given = self.is_wanted && self.is_ours();
-        self.is_given.then(|| self.file.as_raw_fd())
+        self.is_given.then(|| self.file.clone())
     }
 
     pub fn is_given(&self) -> bool {
@@ -77,10 +77,8 @@ fn set_foreground(terminal: &File, group: Pid) -> nix::Result<()> {
 
 /// Moves the calling process's group to the foreground. Async-signal-safe, for a child between fork
 /// and exec.
-pub fn claim_foreground(terminal: RawFd) -> std::io::Result<()> {
-    // SAFETY: plain system calls on a descriptor that the caller keeps open.
-    let result = without_stopping(|| unsafe { libc::tcsetpgrp(terminal, libc::getpgrp()) });
-    if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+pub fn claim_foreground(terminal: &File) -> nix::Result<()> {
+    set_foreground(terminal, getpgrp())
 }
 
 /// Blocks SIGTTOU during `work`: it would stop a background process that sets the foreground group.

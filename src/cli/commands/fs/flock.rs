@@ -1,12 +1,12 @@
 //! `znode fs flock`: runs a command while holding the lock of a file.
 
 use std::ffi::OsString;
-use std::os::fd::{FromRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::signal::Signal;
+use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd};
 use tokio::time::{Instant, sleep};
 use znodefs::recipe::boot_time;
 use znodefs::recipe::lease::Lease;
@@ -136,10 +136,9 @@ impl FlockCommand {
         signals: &mut Signals,
     ) -> Result<End, Failure> {
         // The mount fences the processes that have this descriptor.
-        let inherited = fcntl(&file, FcntlArg::F_DUPFD(INHERITED_DESCRIPTOR_MIN))
-            .map_err(|errno| failed(&self.file, format!("cannot pass the lock on: {errno}")))?;
-        // SAFETY: fcntl has just created the descriptor.
-        let _inherited = unsafe { OwnedFd::from_raw_fd(inherited) };
+        let not_passed = |errno| failed(&self.file, format!("cannot pass the lock on: {errno}"));
+        let inherited = fcntl_dupfd_cloexec(&file, INHERITED_DESCRIPTOR_MIN).map_err(not_passed)?;
+        fcntl_setfd(&inherited, FdFlags::empty()).map_err(not_passed)?;
         let line = CommandLine {
             command: &self.command,
             environment: Vec::new(),

@@ -10,7 +10,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,6 +23,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{AccessFlags, Pid, access};
+use rustix::fs::FlockOperation;
 use znodefs::recipe::boot_time;
 
 use super::place::{Directory, MountEntry, Status};
@@ -146,8 +147,12 @@ impl Lock {
     }
 
     fn acquire(&self, request: &LockRequest, mut has_waited: bool) -> Result<Attempt> {
-        let operation = if request.is_shared { libc::LOCK_SH } else { libc::LOCK_EX };
-        if let Err(errno) = self.flock(operation | libc::LOCK_NB) {
+        let (at_once, operation) = if request.is_shared {
+            (FlockOperation::NonBlockingLockShared, FlockOperation::LockShared)
+        } else {
+            (FlockOperation::NonBlockingLockExclusive, FlockOperation::LockExclusive)
+        };
+        if let Err(errno) = self.flock(at_once) {
             let may_wait = request.deadline.is_none_or(|deadline| boot_time() < deadline);
             match errno {
                 Errno::EWOULDBLOCK | Errno::ETIMEDOUT if may_wait => {}
@@ -174,14 +179,14 @@ impl Lock {
         self.confirm().map(Attempt::Confirmed)
     }
 
-    fn flock(&self, operation: libc::c_int) -> nix::Result<()> {
-        // SAFETY: the descriptor is open.
-        Errno::result(unsafe { libc::flock(self.file.as_raw_fd(), operation) }).map(drop)
+    fn flock(&self, operation: FlockOperation) -> nix::Result<()> {
+        rustix::fs::flock(&self.file, operation)
+            .map_err(|errno| Errno::from_raw(errno.raw_os_error()))
     }
 
     /// Waits in the queue. Reports a conflict at the deadline, but only if the servers answer: an
     /// outage must not look like another holder.
-    fn wait(&self, operation: libc::c_int, deadline: Option<Duration>) -> Result<()> {
+    fn wait(&self, operation: FlockOperation, deadline: Option<Duration>) -> Result<()> {
         let (waiting, wait_ended) = mpsc::channel::<()>();
         if let Some(deadline) = deadline {
             let file = self.file.try_clone().to("wait for the lock")?;

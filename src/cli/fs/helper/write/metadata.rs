@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString};
-use std::mem::MaybeUninit;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 
-use nix::NixPath;
-use nix::errno::Errno;
 use nix::unistd::getegid;
+use rustix::buffer::spare_capacity;
+use rustix::fs::{AtFlags, CWD, StatxFlags, XattrFlags, lgetxattr, llistxattr, lsetxattr, statx};
 
 use crate::cli::fs::helper::{Context, Error, Result};
 
@@ -47,13 +46,9 @@ impl Metadata {
     /// caches of the mount and the kernel can have an old mode.
     pub fn newest(path: &Path) -> Result<Metadata> {
         // The mount reads the ACL again for this call, which the two flags make fail.
-        let _ = set_attribute(path, c"user.none", b"", libc::XATTR_CREATE | libc::XATTR_REPLACE);
-        let mut stat = MaybeUninit::uninit();
-        let flags = libc::AT_STATX_FORCE_SYNC | libc::AT_SYMLINK_NOFOLLOW;
-        // SAFETY: the path ends with a zero byte, and `stat` has room for the result.
-        let _ = path.with_nix_path(|path| unsafe {
-            libc::statx(libc::AT_FDCWD, path.as_ptr(), flags, libc::STATX_MODE, stat.as_mut_ptr())
-        });
+        let _ = lsetxattr(path, c"user.none", b"", XattrFlags::CREATE | XattrFlags::REPLACE);
+        let flags = AtFlags::STATX_FORCE_SYNC | AtFlags::SYMLINK_NOFOLLOW;
+        let _ = statx(CWD, path, flags, StatxFlags::MODE);
         Metadata::of(path)
     }
 
@@ -80,11 +75,11 @@ impl Metadata {
             set_mode(self.mode | 0o200)?;
         }
         for (name, value) in &self.attributes {
-            set_attribute(path, name, value, 0).to("keep the attributes")?;
+            lsetxattr(path, name, value, XattrFlags::empty()).to("keep the attributes")?;
         }
         set_mode(self.mode)?;
         if !self.has_acl_of(&Metadata::of(path)?) {
-            set_attribute(path, ACL, &self.acl, 0).to("keep the ACL")?;
+            lsetxattr(path, ACL, &self.acl, XattrFlags::empty()).to("keep the ACL")?;
             // A new ACL resets the mode.
             set_mode(self.mode)?;
         }
@@ -112,36 +107,15 @@ impl Metadata {
     }
 }
 
-/// Returns what `call` has written into a buffer.
-fn fetch(path: &Path, call: impl FnOnce(&CStr, &mut [u8]) -> isize) -> nix::Result<Vec<u8>> {
-    let mut buffer = vec![0; ATTRIBUTE_LENGTH_MAX];
-    let length = path.with_nix_path(|path| Errno::result(call(path, &mut buffer)))??;
-    buffer.truncate(length as usize);
-    Ok(buffer)
-}
-
-fn list_attributes(path: &Path) -> nix::Result<Vec<CString>> {
-    // SAFETY: the path ends with a zero byte, and the buffer has this length.
-    let list = fetch(path, |path, buffer| unsafe {
-        libc::llistxattr(path.as_ptr(), buffer.as_mut_ptr().cast(), buffer.len())
-    })?;
+fn list_attributes(path: &Path) -> rustix::io::Result<Vec<CString>> {
+    let mut list = Vec::with_capacity(ATTRIBUTE_LENGTH_MAX);
+    llistxattr(path, spare_capacity(&mut list))?;
     let names = list.split(|byte| *byte == 0).filter(|name| !name.is_empty());
     Ok(names.filter_map(|name| CString::new(name).ok()).collect())
 }
 
-fn get_attribute(path: &Path, name: &CStr) -> nix::Result<Vec<u8>> {
-    // SAFETY: the path and the name end with a zero byte, and the buffer has this length.
-    fetch(path, |path, buffer| unsafe {
-        libc::lgetxattr(path.as_ptr(), name.as_ptr(), buffer.as_mut_ptr().cast(), buffer.len())
-    })
-}
-
-fn set_attribute(path: &Path, name: &CStr, value: &[u8], flags: i32) -> nix::Result<()> {
-    path.with_nix_path(|path| {
-        // SAFETY: the path and the name end with a zero byte, and the value has this length.
-        let result = unsafe {
-            libc::lsetxattr(path.as_ptr(), name.as_ptr(), value.as_ptr().cast(), value.len(), flags)
-        };
-        Errno::result(result).map(drop)
-    })?
+fn get_attribute(path: &Path, name: &CStr) -> rustix::io::Result<Vec<u8>> {
+    let mut value = Vec::with_capacity(ATTRIBUTE_LENGTH_MAX);
+    lgetxattr(path, name, spare_capacity(&mut value))?;
+    Ok(value)
 }
