@@ -221,7 +221,7 @@ struct GlobalOptions {
 const MANUAL: Manual = Manual { section: "1", text: include_str!("../docs/man/znode.roff") };
 
 pub fn main() -> ExitCode {
-    if std::env::args_os().next().is_some_and(|name| name == fs::helper::NAME) {
+    if std::env::args_os().next().is_some_and(|name| fs::helper::HELPER.is_selected(&name)) {
         return fs::helper::main();
     }
     if let Some(code) = packaging::answer(|| with_znode_paths(definition()), MANUAL) {

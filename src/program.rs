@@ -11,6 +11,8 @@ pub mod descriptors;
 pub mod dry_run;
 #[doc(hidden)]
 pub mod help;
+#[doc(hidden)]
+pub mod helper;
 pub mod http;
 pub mod log;
 pub mod memory;

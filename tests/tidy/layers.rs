@@ -146,8 +146,6 @@ fn each_job_of_the_mount_has_one_place() {
     let mut findings = Vec::new();
     for (path, code) in code_below("mount/src") {
         let module = path.strip_prefix("mount/src").unwrap().with_extension("");
-        // That path is executed, not read.
-        let code = code.replace("/proc/self/exe", "");
         for (word, places) in jobs {
             if code.contains(word) && !places.iter().any(|place| module.starts_with(place)) {
                 findings.push(format!("{}: {word} belongs in {}", path.display(), places[0]));

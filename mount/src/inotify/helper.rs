@@ -27,7 +27,8 @@ use crate::kernel::system::{Role, receive, send};
 use crate::kernel::{ReplayAction, ReplayCommand};
 use pool::Pool;
 
-pub(super) const ROLE: Role = Role(c"znode-replay");
+pub(super) const ROLE: Role =
+    Role(znodefs::program::helper::Helper { title: "znode-replay", name: c"znode-replay" });
 
 /// A message to the helper, which is sent with an [`OrderNo`]. The helper replies with that number
 /// and an errno, 0 for success.

@@ -1,9 +1,8 @@
 //! The system's clocks, comparisons of descriptors, and our own child processes.
 
-use std::ffi::{CStr, OsString};
+use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
@@ -17,6 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use znodefs::program::helper::Helper;
 
 use super::{Timer, Waiting};
 use crate::formats::encode;
@@ -109,21 +109,21 @@ pub(crate) fn share_descriptors(first: ThreadId, second: ThreadId) -> bool {
     unsafe { libc::syscall(libc::SYS_kcmp, first, second, KCMP_FILES, UNUSED, UNUSED) == 0 }
 }
 
-/// A kind of child process: the guard or the helper. Its `argv[0]` selects the role in `main`.
+/// A kind of child process of the mount: the guard or the replay helper.
 #[derive(Clone, Copy)]
-pub(crate) struct Role(pub &'static CStr);
+pub(crate) struct Role(pub Helper);
 
 impl Role {
     /// Returns the command, whose arguments are the name, our PID and the mountpoint.
     pub(crate) fn command(self, mountpoint: &Path) -> Command {
-        let mut command = Command::new("/proc/self/exe");
-        command.arg0(&*self.0.to_string_lossy()).arg(Pid::this().to_string()).arg(mountpoint);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).current_dir("/");
+        let mut command = self.0.command();
+        command.arg(Pid::this().to_string()).arg(mountpoint);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
         command
     }
 
     pub(crate) fn is_selected(self, arguments: &[OsString]) -> bool {
-        arguments.len() >= 3 && arguments[0].as_encoded_bytes() == self.0.to_bytes()
+        arguments.len() >= 3 && self.0.is_selected(&arguments[0])
     }
 
     /// Sets up this child process, which must not have opened anything yet. Returns the PID of the
@@ -134,10 +134,7 @@ impl Role {
             // SAFETY: ignoring a signal installs no handler.
             let _ = unsafe { signal(ignored, SigHandler::SigIgn) };
         }
-        // A process that is started as `/proc/self/exe` would be named "exe" in ps(1).
-        let _ = nix::sys::prctl::set_name(self.0);
-        // SAFETY: nothing in this process has opened a descriptor above 2 yet.
-        unsafe { libc::close_range(3, libc::c_uint::MAX, 0) };
+        self.0.enter();
         arguments.get(1)?.to_str()?.parse().ok().map(Pid::from_raw)
     }
 }

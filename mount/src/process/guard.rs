@@ -33,7 +33,8 @@ use super::kernel_mount::{self, MountIdentity, MountRequest, Unmount};
 use crate::caller::mounts::{detach_unless_automounted, mounts_at};
 use crate::kernel::system::{Role, pidfd_open, receive, send};
 
-pub(crate) const ROLE: Role = Role(c"znode-guard");
+pub(crate) const ROLE: Role =
+    Role(znodefs::program::helper::Helper { title: "znode-guard", name: c"znode-guard" });
 
 /// The timeout for those replies of the guard that need no access to the mount.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);

@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use nix::sys::socket::{AddressFamily, Shutdown, SockFlag, SockType, shutdown, socketpair};
@@ -34,10 +34,9 @@ impl Connection {
     fn try_start() -> io::Result<Connection> {
         let (ours, theirs) =
             socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
-        // This path also works after an upgrade has replaced the program.
-        let mut command = Command::new("/proc/self/exe");
+        let mut command = helper::HELPER.command();
         // In a group of its own, it gets no signal from the terminal or a cancelled script.
-        command.arg0(helper::NAME).process_group(0).current_dir("/");
+        command.process_group(0);
         command.stdin(theirs).stdout(Stdio::null()).stderr(Stdio::null());
         // SAFETY: the descriptor is owned, and is never replaced.
         let socket = unsafe { AsyncFd::register(ours) }?;

@@ -20,12 +20,13 @@ use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{Pid, getppid};
 use rustix::net::RecvFlags;
+use znodefs::program::helper::Helper;
 use znodefs::program::mount_table::is_of_dead_mount;
 
 use super::link::{self, Reply, Request};
 
-/// The helper's `argv[0]`, by which `znode` knows that it is one.
-pub const NAME: &str = "znode fs (helper)";
+/// `znode locks` shows its name.
+pub const HELPER: Helper = Helper { title: "znode fs (helper)", name: c"znode" };
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -88,9 +89,7 @@ impl<T, E: Into<io::Error>> Context<T> for std::result::Result<T, E> {
 
 pub fn main() -> ExitCode {
     let parent = getppid();
-    // `znode locks` shows this name, which would be `exe`.
-    let _ = prctl::set_name(c"znode");
-    close_inherited();
+    HELPER.enter();
     pass_signals_to(parent);
 
     while let Ok((request, file)) = link::receive(io::stdin().as_fd(), RecvFlags::empty()) {
@@ -128,14 +127,6 @@ fn serve(request: Request, file: Option<OwnedFd>) -> Result<Reply> {
 fn reply(message: &Reply) {
     // Fails only if the first process has ended, which the main thread notices.
     let _ = link::send(io::stdin().as_fd(), message, None);
-}
-
-fn close_inherited() {
-    let numbers = sharers::descriptors_of(Pid::this());
-    for number in numbers.into_iter().filter(|number| *number > libc::STDERR_FILENO) {
-        // SAFETY: nothing in this process owns a descriptor yet.
-        unsafe { libc::close(number) };
-    }
 }
 
 /// systemd sends SIGTERM to every process of a service, and `znode locks` shows this one's PID. In

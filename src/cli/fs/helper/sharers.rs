@@ -11,7 +11,7 @@ use crate::cli::supervise::process_tree::numbers_in;
 /// From kcmp(2).
 const KCMP_FILE: libc::c_long = 0;
 
-pub fn descriptors_of(process: Pid) -> Vec<RawFd> {
+fn descriptors_of(process: Pid) -> Vec<RawFd> {
     numbers_in(&format!("/proc/{process}/fd"))
 }
 
