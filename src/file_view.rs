@@ -1,9 +1,11 @@
 //! How znodes appear as files: the rules that a mount and `znode mirror` share. No I/O.
 //!
-//! This module decides the type, [`names`] the name, and [`permission`] the mode.
+//! This module decides the type, [`names`] the name, and [`permission`] the mode. [`suffix`] parses
+//! the end of a name that says how to create a znode.
 
 pub mod names;
 pub mod permission;
+pub mod suffix;
 
 use crate::recipe::lock_directory::is_marked;
 use crate::{Acl, Stat, metadata};

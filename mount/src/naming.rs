@@ -1,17 +1,17 @@
 //! Parses file names: the inverse of [`znodefs::file_view::names`], which says which names are
-//! reserved. No I/O. Suffixes are parsed in [`crate::naming::suffix`].
+//! reserved. No I/O. Suffixes are parsed in [`suffix`].
 
 pub(crate) mod flags;
 pub(crate) mod misspelling;
-pub(crate) mod suffix;
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 use fuser::Errno;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode};
-use znodefs::file_view::names::{Cut, Reserved, cut, is_znode_name};
+use znodefs::file_view::names::{Cut, Reserved, cut, is_znode_name, split_suffix};
 pub(crate) use znodefs::file_view::names::{DATA, OWN_ZNODE, file_name};
+pub(crate) use znodefs::file_view::suffix;
 pub(crate) use znodefs::recipe::lock_directory::HOLDER;
 pub(crate) use znodefs::wire::filter::MARKER_PREFIX;
 
@@ -67,8 +67,7 @@ impl From<NameError> for Errno {
 
 /// Returns whether a name has a suffix for creation.
 pub(crate) fn has_suffix(name: &str) -> bool {
-    let at_root = false;
-    cut(name, at_root).is_some_and(|cut| cut.run == 1 && cut.reserved == Reserved::Creation)
+    split_suffix(name).is_some()
 }
 
 /// Parses a file name. `at_root` tells whether its directory is the mount's root.

@@ -5,6 +5,7 @@
 //! text selects its meaning. Additional ones belong to the znode's name, so a znode with a reserved
 //! name is shown with one more `@`.
 
+use super::suffix::is_suffix;
 use crate::path::is_forbidden;
 use crate::recipe::lock_directory::HOLDER;
 use crate::wire::filter::MARKER_PREFIX;
@@ -17,9 +18,6 @@ pub const DATA: &str = "@data";
 
 /// The name of `/znodefs`, where mounts keep their lock queues. Listings hide it.
 pub const OWN_ZNODE: &str = "znodefs";
-
-/// The suffixes that create special znodes, without their values.
-pub const SUFFIX_KEYS: [&str; 6] = ["eph", "seq", "fd", "pid", "ttl", "container"];
 
 /// The meaning of the text after the last `@`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,10 +61,13 @@ pub fn cut(name: &str, at_root: bool) -> Option<Cut<'_>> {
     Some(Cut { before, run, behind, reserved })
 }
 
-/// Returns whether a text is a list of suffixes, possibly with invalid values.
-pub fn is_suffix(text: &str) -> bool {
-    text.split(',')
-        .all(|item| SUFFIX_KEYS.contains(&item.split_once('=').map_or(item, |(key, _)| key)))
+/// Splits a name that creates a special znode into the file name and the text after the `@`; `None`
+/// for all others.
+pub fn split_suffix(name: &str) -> Option<(&str, &str)> {
+    let at_root = false;
+    let cut =
+        cut(name, at_root).filter(|cut| cut.run == 1 && cut.reserved == Reserved::Creation)?;
+    Some((cut.before, cut.behind))
 }
 
 /// Returns the file name of a znode, or `None` if it is too long or invalid: the kernel rejects a

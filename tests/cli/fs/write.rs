@@ -77,6 +77,12 @@ fn suffixes_work_and_an_ephemeral_file_stays_so(hosts: &mut Hosts) {
     assert_eq!(hosts.remote("ls -A"), "q\nzookeeper\n");
 }
 
+fn an_escaped_suffix_is_a_part_of_the_name(hosts: &mut Hosts) {
+    hosts.sh("for f in a@@eph a@@@eph; do echo old > $f; chmod 640 $f; done").ok();
+    hosts.sh("for f in a@@eph a@@@eph; do znode fs write $f echo new; done").ok();
+    assert_eq!(hosts.remote("cat a@*; stat -c %a a@*"), "new\nnew\n640\n640\n");
+}
+
 fn a_file_in_a_lock_area_is_no_lock(hosts: &mut Hosts) {
     hosts.sh("mkdir area; setfattr -n user.znode.locks -v 1 area").ok();
     hosts.sh("znode fs write area/f echo $$; true").ok();
@@ -146,6 +152,7 @@ soft_and_hard![
     the_mode_and_the_attributes_stay,
     the_owner_and_the_acl_stay_or_the_write_is_refused,
     suffixes_work_and_an_ephemeral_file_stays_so,
+    an_escaped_suffix_is_a_part_of_the_name,
     a_file_in_a_lock_area_is_no_lock,
     a_caller_that_has_lost_its_lock_is_fenced,
     the_mount_may_restart_while_the_command_runs,

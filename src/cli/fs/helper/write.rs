@@ -15,7 +15,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::sys::stat::{Mode, umask};
-use znodefs::file_view::names::{self, Reserved};
+use znodefs::file_view::{names, suffix};
 
 use super::place::Directory;
 use super::{Context, Error, Result};
@@ -64,21 +64,16 @@ impl Target {
     fn of(path: &Path) -> Result<Target> {
         let (directory, name) = Directory::of_file(path)?;
         let path = directory.path().join(&name);
-        let is_at_root = false;
-        let cut = name.to_str().and_then(|name| names::cut(name, is_at_root));
-        // A doubled `@` is a part of the name.
-        let Some(cut) = cut.filter(|cut| cut.reserved == Reserved::Creation && cut.run % 2 == 1)
-        else {
+        let Some((plain, suffixes)) = name.to_str().and_then(names::split_suffix) else {
             return Ok(Target { directory, existing: Some(path.clone()), path, has_suffix: false });
         };
 
-        let keys = || cut.behind.split(',').filter_map(|item| item.split('=').next());
+        let keys = || suffix::keys(suffixes);
         if let Some(key) = keys().find(|key| !["eph", "seq", "ttl"].contains(key)) {
             let reason = format!("cannot rename a file to '@{key}' (use @eph, @seq or @ttl)");
             return Err(Error::Refused(reason));
         }
-        let plain = directory.path().join(format!("{}{}", cut.before, "@".repeat(cut.run / 2)));
-        let existing = keys().all(|key| key != "seq").then_some(plain);
+        let existing = keys().all(|key| key != "seq").then(|| directory.path().join(plain));
         Ok(Target { directory, path, existing, has_suffix: true })
     }
 

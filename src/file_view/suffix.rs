@@ -1,16 +1,32 @@
 //! Parses the suffixes of names that create special znodes: `NAME@eph,seq`. No I/O. Escaping is in
-//! [`crate::naming`].
+//! [`super::names`].
 
 use std::time::Duration;
 
-use znodefs::CreateMode;
+use crate::CreateMode;
 
-use crate::kernel::RawPid;
-pub(super) use znodefs::file_view::names::{SUFFIX_KEYS as KEYS, is_suffix};
+/// The suffixes, without their values.
+pub const KEYS: [&str; 6] = ["eph", "seq", "fd", "pid", "ttl", "container"];
+
+/// Splits the text after the `@` into keys and their values.
+fn items(text: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
+    text.split(',')
+        .map(|item| item.split_once('=').map_or((item, None), |(key, value)| (key, Some(value))))
+}
+
+/// Returns the keys in the text after the `@`, whether or not they are valid.
+pub fn keys(text: &str) -> impl Iterator<Item = &str> {
+    items(text).map(|(key, _)| key)
+}
+
+/// Returns whether a text is a list of suffixes, possibly with invalid values.
+pub fn is_suffix(text: &str) -> bool {
+    keys(text).all(|key| KEYS.contains(&key))
+}
 
 /// How to create a znode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Suffix {
+pub struct Suffix {
     /// `@eph`: deleted with the session.
     pub ephemeral: bool,
     /// `@seq`: a counter is appended to the name.
@@ -18,7 +34,7 @@ pub(crate) struct Suffix {
     /// `@fd`: deleted when the file that created it is closed.
     pub file_descriptor: bool,
     /// `@pid=N`: deleted when the process ends.
-    pub process: Option<RawPid>,
+    pub process: Option<u32>,
     /// `@ttl=30s`: deleted if not changed for this long.
     pub time_to_live: Option<Duration>,
     /// `@container`: deleted after its last child.
@@ -26,7 +42,7 @@ pub(crate) struct Suffix {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum SuffixError {
+pub enum SuffixError {
     /// An unknown suffix, as in `@foo`.
     #[error("unknown suffix: expected eph, seq, fd, pid=N, ttl=TIME or container")]
     Unknown,
@@ -61,10 +77,10 @@ impl Suffix {
     /// # Errors
     ///
     /// Unknown, duplicate or conflicting suffixes, and invalid values.
-    pub(crate) fn parse(text: &str) -> Result<Suffix, SuffixError> {
+    pub fn parse(text: &str) -> Result<Suffix, SuffixError> {
         let mut suffix = Suffix::default();
-        for item in text.split(',') {
-            match item.split_once('=').map_or((item, None), |(key, value)| (key, Some(value))) {
+        for item in items(text) {
+            match item {
                 ("pid", value) => {
                     let number = value.and_then(parse_process).ok_or(SuffixError::Process)?;
                     set_once(&mut suffix.process, number)?;
@@ -98,7 +114,7 @@ impl Suffix {
     }
 
     /// Returns whether the suffixes can be combined.
-    pub(crate) fn is_consistent(&self) -> bool {
+    pub fn is_consistent(&self) -> bool {
         let has_two_lifetimes =
             self.time_to_live.is_some() && (self.is_ephemeral() || self.container);
         // ZooKeeper has no sequential containers.
@@ -106,21 +122,21 @@ impl Suffix {
     }
 
     /// Returns whether the znode is ephemeral or has a TTL, so that it can serve as a lock.
-    pub(crate) fn is_limited(&self) -> bool {
+    pub fn is_limited(&self) -> bool {
         self.is_ephemeral() || self.time_to_live.is_some()
     }
 
-    pub(crate) fn is_lock_directory(&self) -> bool {
+    pub fn is_lock_directory(&self) -> bool {
         self.is_ephemeral() && self.container
     }
 
     /// Returns whether the znode is ephemeral.
-    pub(crate) fn is_ephemeral(&self) -> bool {
+    pub fn is_ephemeral(&self) -> bool {
         self.ephemeral || self.file_descriptor || self.process.is_some()
     }
 
     /// Returns the mode for the create request.
-    pub(crate) fn create_mode(&self) -> CreateMode {
+    pub fn create_mode(&self) -> CreateMode {
         match (self.is_ephemeral(), self.time_to_live.is_some(), self.sequential) {
             _ if self.container => CreateMode::Container,
             (true, _, false) => CreateMode::Ephemeral,
@@ -133,7 +149,7 @@ impl Suffix {
     }
 
     /// Returns the TTL in milliseconds, or 0.
-    pub(crate) fn time_to_live_ms(&self) -> i64 {
+    pub fn time_to_live_ms(&self) -> i64 {
         // The cast cannot overflow: `parse` limits a TTL to 40 bits.
         self.time_to_live.map_or(0, |time| time.as_millis() as i64)
     }
@@ -143,7 +159,7 @@ fn set_once<T>(place: &mut Option<T>, value: T) -> Result<(), SuffixError> {
     if place.replace(value).is_some() { Err(SuffixError::Twice) } else { Ok(()) }
 }
 
-fn parse_process(text: &str) -> Option<RawPid> {
+fn parse_process(text: &str) -> Option<u32> {
     let number = parse_number(text)?;
     // PIDs are positive i32 values.
     (1..=i32::MAX as u64).contains(&number).then_some(number as u32)
@@ -154,7 +170,7 @@ fn parse_ttl(text: &str) -> Option<Duration> {
     if !text.ends_with(char::is_alphabetic) {
         return None;
     }
-    znodefs::duration::parse(text, Duration::from_millis(TIME_TO_LIVE_MS_MAX))
+    crate::duration::parse(text, Duration::from_millis(TIME_TO_LIVE_MS_MAX))
 }
 
 /// Accepts only digits, no sign or spaces.
