@@ -6,15 +6,12 @@
 //! those of a copy start again. So every tool that copies ACLs passes them through [`for_copy`] or
 //! [`for_import`] if it creates the znode, and through [`replacing`] if that exists.
 
-pub use crate::recipe::place::{TTL_LOCK_MARK, has_ttl_lock_mark, is_entry};
+pub use crate::recipe::metadata_entry::{TTL_LOCK_MARK, has_ttl_lock_mark, is_entry};
+use crate::recipe::metadata_entry::{entry_with, fields_of};
 pub use crate::recipe::subtree::is_acl_pin;
 use crate::wire::filter::MARKER_PREFIX;
 use crate::wire::role::rule;
 use crate::{Acl, Permissions, Stat, Zxid};
-
-const SCHEME: &str = "digest";
-const PREFIX: &str = "znodefs;";
-const SUFFIX: &str = ":x";
 
 /// The metadata field with the inode number of a renamed file. Copies must not inherit it.
 const INODE: &str = "inode";
@@ -153,9 +150,7 @@ fn name(field: &str) -> &str {
 
 impl<'a> Fields<'a> {
     fn of(acl: &'a [Acl]) -> Fields<'a> {
-        let entry = acl.iter().find(|entry| is_entry(entry));
-        let text = entry.and_then(|entry| entry.id.strip_prefix(PREFIX)?.strip_suffix(SUFFIX));
-        Fields(text.unwrap_or_default().split(';').filter(|field| !field.is_empty()).collect())
+        Fields(fields_of(acl).collect())
     }
 
     fn get(&self, name: &str) -> Option<&'a str> {
@@ -189,8 +184,7 @@ impl<'a> Fields<'a> {
             return acl.to_vec();
         }
         if !self.0.is_empty() {
-            let id = format!("{PREFIX}{}{SUFFIX}", self.0.join(";"));
-            let entry = Acl { permissions: Permissions::default(), scheme: SCHEME.into(), id };
+            let entry = entry_with(&self.0);
             stored.insert(acl.iter().position(is_entry).unwrap_or(stored.len()), entry);
         }
         stored

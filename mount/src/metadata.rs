@@ -15,21 +15,12 @@ use percent_encoding::percent_decode_str;
 pub(crate) use znodefs::file_view::permission::{self, CONFINED};
 use znodefs::metadata::{HOLDER_ELSEWHERE, TTL_LOCK_MARK};
 use znodefs::recipe::lock_directory::MARK;
-use znodefs::{Acl, Permissions, Stat};
+use znodefs::recipe::metadata_entry::{entry_with, fields_in};
+use znodefs::{Acl, Stat};
 
 use crate::kernel::InodeNo;
 use crate::naming::percent_encode;
 use interim::Interim;
-
-/// The ACL scheme of the metadata entry, chosen because it accepts any text as ID.
-const SCHEME: &str = "digest";
-
-/// The start of the ID of the ACL entry that stores metadata.
-const PREFIX: &str = "znodefs;";
-
-/// Terminates the ID in place of a password hash. No password has this hash, so no client can
-/// authenticate as this identity. Servers show the same text to clients that may not see hashes.
-const SUFFIX: &str = ":x";
 
 const AREA_LOCK_MARK: &str = "lock=area";
 
@@ -104,16 +95,17 @@ impl Metadata {
     /// Returns the metadata stored in an ACL.
     pub(crate) fn of(acl: &[Acl]) -> Metadata {
         let mut metadata = Metadata::default();
-        let fields = acl.iter().find_map(fields).unwrap_or_default();
-        metadata.has_lock_mark = fields.split(';').any(|field| field == MARK);
-        metadata.has_ttl_lock_mark = fields.split(';').any(|field| field == TTL_LOCK_MARK);
-        metadata.has_area_lock_mark = fields.split(';').any(|field| field == AREA_LOCK_MARK);
-
         let mut times = Times { modified: 0, accessed: 0, version: 0, cversion: 0 };
         let mut has_times = false;
         let mut accessed = None;
-        for (name, value) in fields.split(';').filter_map(|field| field.split_once('=')) {
+        for field in acl.iter().find_map(fields_in).into_iter().flatten() {
+            let Some((name, value)) = field.split_once('=') else { continue };
             match name {
+                "lock" => {
+                    metadata.has_lock_mark |= field == MARK;
+                    metadata.has_ttl_lock_mark |= field == TTL_LOCK_MARK;
+                    metadata.has_area_lock_mark |= field == AREA_LOCK_MARK;
+                }
                 "mode" => metadata.mode = u32::from_str_radix(value, 8).ok(),
                 "uid" => metadata.uid = value.parse().ok(),
                 "gid" => metadata.gid = value.parse().ok(),
@@ -148,20 +140,19 @@ impl Metadata {
 
     /// Returns an ACL without stored metadata.
     pub(crate) fn without(acl: &[Acl]) -> Vec<Acl> {
-        acl.iter().filter(|entry| fields(entry).is_none()).cloned().collect()
+        acl.iter().filter(|entry| fields_in(entry).is_none()).cloned().collect()
     }
 
     /// Returns an ACL with this metadata, replacing existing metadata.
     pub(crate) fn stored_in(&self, acl: &[Acl]) -> Vec<Acl> {
         let mut acl = Metadata::without(acl);
         if *self != Metadata::default() {
-            let id = format!("{PREFIX}{}{SUFFIX}", self.fields());
-            acl.push(Acl { permissions: Permissions::default(), scheme: SCHEME.into(), id });
+            acl.push(entry_with(&self.fields()));
         }
         acl
     }
 
-    fn fields(&self) -> String {
+    fn fields(&self) -> Vec<String> {
         let mut fields = Vec::new();
         fields.extend(self.mode.map(|mode| format!("mode={mode:o}")));
         fields.extend(self.uid.map(|uid| format!("uid={uid}")));
@@ -195,7 +186,7 @@ impl Metadata {
                 .iter()
                 .map(|holder| format!("holder={}", percent_encode(holder.as_bytes()))),
         );
-        fields.join(";")
+        fields
     }
 
     /// Returns whether this metadata is likely to make an ACL that no other znode has. The extended
@@ -259,12 +250,6 @@ fn time_of(nanoseconds: i128) -> SystemTime {
     let seconds = (distance / 1_000_000_000).min(SECONDS_MAX) as u64;
     let distance = Duration::new(seconds, (distance % 1_000_000_000) as u32);
     if nanoseconds >= 0 { UNIX_EPOCH + distance } else { UNIX_EPOCH - distance }
-}
-
-/// Returns the fields of an entry with stored metadata.
-fn fields(entry: &Acl) -> Option<&str> {
-    let id = (entry.scheme == SCHEME).then_some(&entry.id)?;
-    id.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)
 }
 
 /// The attributes to change; `None` keeps them.
@@ -349,8 +334,7 @@ mod tests {
 
         #[test]
         fn arbitrary_ids_never_panic(fields in ".*") {
-            let id = format!("{PREFIX}{fields}{SUFFIX}");
-            let acl = [Acl { permissions: Permissions::ALL, scheme: SCHEME.into(), id }];
+            let acl = [entry_with(&[fields])];
             let _ = Metadata::of(&acl).times(&Stat::default(), true);
         }
     }

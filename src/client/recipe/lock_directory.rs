@@ -6,6 +6,7 @@
 //! the same stat. Only a mark that a mount has set identifies one: the child [`HOLDER`] while it is
 //! held, or the field [`MARK`] in its ACL, which also outlasts the holder.
 
+use super::metadata_entry::fields_in;
 use crate::{Acl, ErrorCode, Stat, path};
 use crate::{Error, Operations};
 
@@ -30,12 +31,8 @@ pub fn may_be_lock_directory(stat: &Stat) -> bool {
 
 /// Returns whether a znode is a lock directory by its [`MARK`]. A copy of one has another stat.
 pub fn is_marked(stat: &Stat, acl: &[Acl]) -> bool {
-    let has_mark = |entry: &Acl| {
-        let fields = entry.id.strip_prefix("znodefs;").and_then(|id| id.strip_suffix(":x"));
-        let mut fields = fields.unwrap_or_default().split(';');
-        entry.scheme == "digest" && fields.any(|field| field == MARK)
-    };
-    may_be_lock_directory(stat) && acl.iter().any(has_mark)
+    let mut fields = acl.iter().filter_map(fields_in).flatten();
+    may_be_lock_directory(stat) && fields.any(|field| field == MARK)
 }
 
 /// Returns whether a znode is a lock directory, held or not. Requests its ACL unless it is given,

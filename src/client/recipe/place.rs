@@ -5,28 +5,11 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::lock_directory::is_marked;
+use super::metadata_entry::{has_ttl_lock_mark, is_entry};
 use super::subtree::{absolute, ancestry};
 use crate::wire::role::rule::LOCKS_PATH;
 use crate::wire::{Request, Response};
-use crate::{Acl, Client, Error, ErrorCode, Operations, Permissions, Stat, if_exists};
-
-/// The field of a znode that a mount has created exclusively with a time to live, as in
-/// `mkdir lock@ttl=1h`. The protocol does not show that a znode has one.
-pub const TTL_LOCK_MARK: &str = "lock=ttl";
-
-/// Returns whether an entry is the one in which mounts store metadata. It grants nothing.
-pub fn is_entry(entry: &Acl) -> bool {
-    entry.scheme == "digest"
-        && entry.id.starts_with("znodefs;")
-        && entry.permissions == Permissions::default()
-}
-
-/// Returns whether the ACL has the [`TTL_LOCK_MARK`].
-pub fn has_ttl_lock_mark(acl: &[Acl]) -> bool {
-    let fields =
-        acl.iter().find(|entry| is_entry(entry)).and_then(|entry| entry.id.strip_suffix(":x"));
-    fields.unwrap_or_default().split(';').any(|field| field == TTL_LOCK_MARK)
-}
+use crate::{Acl, Client, Error, ErrorCode, Operations, Stat, if_exists};
 
 /// What a znode is to the users of mounts.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! The paths at which a lock is refused, and the marks by which it recognizes the locks of mounts.
 
 use super::lock_directory::{HOLDER, is_lock_directory, is_marked, may_be_lock_directory};
+use super::metadata_entry::has_ttl_lock_mark;
 use super::tree::Tree;
 use super::*;
 
@@ -134,13 +135,13 @@ async fn only_the_nearest_znode_below_the_root_decides() {
 
 #[test]
 fn only_the_entry_of_a_mount_has_marks() {
-    assert!(place::has_ttl_lock_mark(&with_fields("lock=ttl;uid=1")));
+    assert!(has_ttl_lock_mark(&with_fields("lock=ttl;uid=1")));
     for other in
         ["digest:znodefs;lock=ttl:x:r", "digest:ann;lock=ttl:x:", "sasl:znodefs;lock=ttl:x:"]
     {
-        assert!(!place::has_ttl_lock_mark(&acl(other)), "{other}");
+        assert!(!has_ttl_lock_mark(&acl(other)), "{other}");
     }
-    assert!(!place::has_ttl_lock_mark(&with_fields("lock=ttl2")));
+    assert!(!has_ttl_lock_mark(&with_fields("lock=ttl2")));
 }
 
 #[test]
