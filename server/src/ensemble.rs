@@ -13,7 +13,6 @@ mod leases;
 pub(crate) mod log_read;
 pub(crate) mod member_io;
 pub(crate) mod membership;
-mod message;
 mod origin;
 mod read_only;
 mod recovery;

@@ -11,6 +11,8 @@ pub use crate::ensemble::{Driver, RecoveredMember};
 pub use crate::error::FatalError;
 pub use crate::link::backlog::Backlog;
 pub use crate::link::handshake::Hello;
+pub use crate::link::message::encoding::PacketRecord;
+pub use crate::link::message::{ElectionMessage, LeaseMessage, Message, Renewal};
 pub use crate::link::quorum_port::PortEvent;
 pub use crate::link::{LinkEvent, Plane};
 pub use crate::net::client_connection::{ClientConnection, WaitReason};

@@ -12,6 +12,7 @@ pub(crate) mod frame;
 pub(crate) mod handshake;
 mod instances;
 mod listening;
+pub(crate) mod message;
 mod peer_connection;
 pub(crate) mod quorum_port;
 mod resolver;

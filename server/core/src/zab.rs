@@ -43,7 +43,8 @@ use znodefs_wire::{Epoch, Zxid};
 pub use effect::{Effect, RoleKind};
 pub use event::{Event, LogRead, OnDisk, PeerConnectionId, ReadId};
 pub use packet::{
-    Ack, AckEpoch, DataState, LearnerInfo, LogEntry, Notification, Packet, PeerState, Vote,
+    Ack, AckEpoch, DataState, LearnerInfo, LogEntry, Notification, Packet, PeerState, SyncToken,
+    Vote,
 };
 pub use quorum::{Ensemble, GroupVote, QuorumVerifier, ServerId};
 pub use settings::{Recovered, ZabIdentity, ZabSettings};
@@ -184,11 +185,6 @@ impl Zab {
         self.state.serving
     }
 
-    /// Returns whether a learner reports its active sessions with the next message that it receives.
-    pub fn is_report_due(&self, now_ms: u64) -> bool {
-        matches!(&self.role, Role::Following(follower) if follower.is_report_due(now_ms))
-    }
-
     /// Returns the time between two pings or heartbeats of this replica in milliseconds.
     pub fn ping_interval_ms(&self) -> u64 {
         self.state.settings.ping_interval_ms()
@@ -304,6 +300,7 @@ impl Zab {
                 appointed(decided)
             }
             Event::Notification { from, notification } => self.on_notification(from, &notification),
+            Event::Heartbeat(from) => self.on_heartbeat(from),
             Event::Durable(ticket) => self.on_durable(ticket),
             Event::LogRead { read, answer } => {
                 self.as_leader(|leader, state| leader.on_log_read(state, read, answer))
@@ -339,12 +336,12 @@ impl Zab {
             }),
             Event::Revalidate { session_id, timeout_ms } => self.as_follower(|follower, state| {
                 if state.serving {
-                    let packet = Packet::Revalidate { session_id, timeout_ms, valid: None };
+                    let packet = Packet::Revalidate { session_id, timeout_ms };
                     follower.send(state, packet);
                 }
             }),
             Event::SessionRevalidated { connection, session_id, timeout_ms, valid } => {
-                let packet = Packet::Revalidate { session_id, timeout_ms, valid: Some(valid) };
+                let packet = Packet::Revalidated { session_id, timeout_ms, valid };
                 self.as_leader(|leader, state| {
                     if leader.learners.contains_key(&connection) {
                         state.send(connection, packet);
@@ -397,18 +394,18 @@ impl Zab {
         }
     }
 
-    fn on_notification(&mut self, from: ServerId, notification: &Notification) -> Next {
-        if notification.round == 0 && *notification == Notification::heartbeat() {
-            match &mut self.role {
-                Role::Leading(leader) => leader.on_heartbeat(&self.state, from),
-                Role::Following(follower) if follower.leader == from => {
-                    follower.busy_at = self.state.now;
-                }
-                _ => {}
+    fn on_heartbeat(&mut self, from: ServerId) -> Next {
+        match &mut self.role {
+            Role::Leading(leader) => leader.on_heartbeat(&self.state, from),
+            Role::Following(follower) if follower.leader == from => {
+                follower.busy_at = self.state.now;
             }
-            return Next::Stay;
+            _ => {}
         }
+        Next::Stay
+    }
 
+    fn on_notification(&mut self, from: ServerId, notification: &Notification) -> Next {
         if matches!(self.role, Role::Looking) && notification.data_state.initialized {
             // A replica without data may belong to another ensemble.
             if self.state.learn_configuration(&notification.configuration)

@@ -13,10 +13,10 @@ use znodefs_core::session_id::PasswordKey;
 use znodefs_core::zab::{DiskTicket, Ensemble, LogEntry, OnDisk};
 
 use super::membership;
-use super::message::SharedIdentity;
 use crate::ensemble::storage_backend::{StorageBackend, Workers};
 use crate::ensemble::{recovery, storage_backend};
 use crate::error::{FatalError, StartError};
+use crate::link::message::SharedIdentity;
 use crate::persistence::disk::{DiskOperation, remove_if_exists};
 use crate::persistence::{
     self, CommittedFile, CommittedPosition, Disk, Disks, EnsembleId, LogEvent, LogHandle,

@@ -16,14 +16,12 @@ use tracing::{debug, info, warn};
 use znodefs::Zxid;
 use znodefs::wire::membership::{HostPort, Member};
 use znodefs_core::Zab;
-use znodefs_core::codec;
 use znodefs_core::request_processor::EnsembleView;
 use znodefs_core::zab::{self, DiskTicket, PeerConnectionId, RoleKind};
 
 use super::disk::{DiskProgress, MemberDisk};
 use super::leases::{Effect as LeaseEffect, Event as LeaseEvent, LeaseKeeper, Route};
 use super::member_io::MemberIo;
-use super::message::{self, LeaseMessage, Message, ReceivedMessage, SharedIdentity};
 use super::read_only::ReadOnlyMode;
 use super::running_time::RunningTime;
 use super::snapshot_transfer::{IncomingSnapshot, ReceivedSnapshot};
@@ -31,6 +29,7 @@ use crate::base::environment::Environment;
 use crate::ensemble::CoreResult;
 use crate::error::FatalError;
 use crate::link::LinkEvent;
+use crate::link::message::{ElectionMessage, Message, SharedIdentity};
 use crate::link::quorum_port::PortEvent;
 use crate::persistence::SnapshotError;
 use crate::replica::{Effects, Now, Replica};
@@ -170,12 +169,6 @@ impl Driver {
     #[cfg(feature = "harness")]
     pub fn zab(&self) -> &Zab {
         &self.zab
-    }
-
-    /// Encodes a packet for the simulator, which can impersonate a member.
-    #[cfg(feature = "harness")]
-    pub fn encode_packet(packet: &zab::Packet) -> Result<Vec<u8>, codec::CodecError> {
-        message::encode(&Message::Packet(packet))
     }
 
     /// Whether the member has shut down.
@@ -384,27 +377,34 @@ impl Driver {
                 Ok(())
             }
             LinkEvent::Lost { peer, .. } => self.step(zab::Event::LinkDown(peer)),
-            LinkEvent::Message { peer, payload }
-                if let Some(message) = LeaseMessage::decode(&payload) =>
-            {
-                self.on_lease_message(Route::Election(peer), message)
-            }
-            LinkEvent::Message { peer, payload } => match codec::decode(&payload) {
-                Ok(notification) if !self.admits(peer, &notification)? => Ok(()),
-                Ok(notification) => {
-                    if notification == zab::Notification::heartbeat() {
-                        self.tell_leases(LeaseEvent::Heartbeat(peer));
-                    }
-                    self.learn_leader_address(peer, &notification);
-                    self.learn_own_host(&notification);
-                    self.step(zab::Event::Notification { from: peer, notification })
-                }
+            LinkEvent::Message { peer, payload } => match ElectionMessage::decode(&payload) {
+                Ok(message) => self.on_election_message(peer, message),
                 Err(error) => {
                     warn!(%peer, %error, "invalid election notification");
                     self.io.break_link(peer, "invalid election notification");
                     Ok(())
                 }
             },
+        }
+    }
+
+    fn on_election_message(&mut self, peer: zab::ServerId, message: ElectionMessage) -> CoreResult {
+        match message {
+            ElectionMessage::Lease(message) => {
+                self.on_lease_message(Route::Election(peer), message)
+            }
+            ElectionMessage::Heartbeat => {
+                self.tell_leases(LeaseEvent::Heartbeat(peer));
+                self.step(zab::Event::Heartbeat(peer))
+            }
+            ElectionMessage::Notification(notification) => {
+                if !self.admits(peer, &notification)? {
+                    return Ok(());
+                }
+                self.learn_leader_address(peer, &notification);
+                self.learn_own_host(&notification);
+                self.step(zab::Event::Notification { from: peer, notification })
+            }
         }
     }
 
@@ -432,17 +432,13 @@ impl Driver {
                 self.step(zab::Event::Disconnected(PeerConnectionId(connection)))
             }
             PortEvent::Receiving { connection } => {
-                self.collect_touched_if_due()?;
                 self.step(zab::Event::Progress(PeerConnectionId(connection)))
             }
             PortEvent::Message { connection, payload } => {
                 if !self.connections.contains_key(&connection) {
                     return Ok(());
                 }
-                if let Some(message) = LeaseMessage::decode(&payload) {
-                    return self.on_lease_message(Route::Quorum(connection), message);
-                }
-                match codec::decode_shared::<ReceivedMessage>(&payload.into()) {
+                match Message::decode(&payload.into()) {
                     Ok(message) => self.on_message(connection, message),
                     Err(error) => self.reject(connection, &format!("malformed message: {error}")),
                 }
@@ -450,9 +446,11 @@ impl Driver {
         }
     }
 
-    fn on_message(&mut self, connection: u64, message: ReceivedMessage) -> CoreResult {
+    fn on_message(&mut self, connection: u64, message: Message) -> CoreResult {
         match message {
             Message::Packet(packet) => self.on_packet(connection, packet),
+            Message::Lease(message) => self.on_lease_message(Route::Quorum(connection), message),
+            Message::AnswersReports => Ok(()),
             Message::Identity(identity) => self.on_identity(connection, identity),
             Message::SnapshotBegin { zxid } => {
                 let seed = self.environment.random_number().map_err(FatalError::Random)?;
@@ -489,7 +487,6 @@ impl Driver {
 
     fn on_packet(&mut self, connection: u64, packet: zab::Packet) -> CoreResult {
         let id = PeerConnectionId(connection);
-        self.note_packet(connection, &packet);
         match &packet {
             zab::Packet::Snap { .. } => {
                 let incoming = self.incoming.take().filter(|one| one.connection == id);
@@ -506,29 +503,14 @@ impl Driver {
             zab::Packet::LeaderInfo { .. } if self.disk.identity().is_none() => {
                 return self.reject(connection, "epoch before the identity of the ensemble");
             }
-            zab::Packet::Ping { .. } if self.connections[&connection].outgoing => {
-                self.collect_touched()?;
+            &zab::Packet::Ping { sequence, .. } => {
+                self.tell_leases(LeaseEvent::PingReceived { connection, sequence });
             }
-            _ => self.collect_touched_if_due()?,
+            _ => {}
         }
         let step = self.step(zab::Event::Packet { connection: id, packet });
         self.received = None;
         step
-    }
-
-    /// Passes the sessions that were active on this learner to the protocol, for its next ping.
-    fn collect_touched(&mut self) -> CoreResult {
-        if !self.leases.sends_reports() {
-            self.replica.take_touched(&mut self.effects);
-        }
-        for event in std::mem::take(&mut self.effects.zab) {
-            self.step(event)?;
-        }
-        Ok(())
-    }
-
-    fn collect_touched_if_due(&mut self) -> CoreResult {
-        if self.zab.is_report_due(self.running.now_ms()) { self.collect_touched() } else { Ok(()) }
     }
 
     fn on_identity(&mut self, connection: u64, identity: SharedIdentity) -> CoreResult {
@@ -574,7 +556,8 @@ impl Driver {
         connection: u64,
         identity: SharedIdentity,
     ) -> CoreResult {
-        let payload = message::encode(&Message::Identity(identity))
+        let payload = Message::Identity(identity)
+            .encode()
             .map_err(|error| FatalError::Encode("the identity", error))?;
         self.io.send(connection, &payload);
         Ok(())

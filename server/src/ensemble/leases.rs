@@ -13,9 +13,6 @@
 //! has no backlog. So neither forwarded writes nor proposals keep a session from being renewed.
 //!
 //! Times are milliseconds of a monotonic clock. A member compares only its own, and ages.
-//!
-//! A leader up to version 0.6 answers no reports. Its learners name their sessions in their answers
-//! to its pings, and have unlimited leases. For learners of these versions, a leader relies on pings.
 
 mod event;
 mod leader;
@@ -26,7 +23,7 @@ mod timer;
 
 use znodefs::Epoch;
 
-use super::message::LeaseMessage;
+use crate::link::message::LeaseMessage;
 use crate::shared::lease::LeaseStart;
 pub(super) use event::{Clients, Effect, Event, Route, Voters};
 use leader::Leader;
@@ -40,8 +37,6 @@ enum Role {
     Leader,
     /// Its leader.
     Learner,
-    /// Nothing does, since its leader answers no reports.
-    Unleased,
 }
 
 /// The time in which a member serves under one leader.
@@ -78,11 +73,6 @@ impl LeaseKeeper {
         self.timer.deadline()
     }
 
-    /// Returns whether this learner sends reports, and so names no sessions in its answers to pings.
-    pub(super) fn sends_reports(&self) -> bool {
-        self.learner.sends_reports()
-    }
-
     /// Processes an event, and appends its effects.
     pub(super) fn step(&mut self, now_ms: u64, event: Event<'_>, effects: &mut Vec<Effect>) {
         match event {
@@ -102,7 +92,6 @@ impl LeaseKeeper {
             Event::PingReceived { connection, sequence } => {
                 self.leader.ping_answered(connection, sequence);
             }
-            Event::ReportsOffered(connection) => self.learner.reports_offered(connection),
             Event::Heartbeat(peer) if self.leader.knows(peer) || self.learner.knows(peer) => {
                 self.timer.peer_is_busy(now_ms);
             }
@@ -134,11 +123,8 @@ impl LeaseKeeper {
     }
 
     fn begin(&mut self, leads: bool, epoch: Epoch, now_ms: u64, effects: &mut Vec<Effect>) {
-        let (role, quorum) = match (leads, self.sends_reports()) {
-            (true, _) => (Role::Leader, LeaseStart::Unconfirmed),
-            (false, true) => (Role::Learner, LeaseStart::Unconfirmed),
-            (false, false) => (Role::Unleased, LeaseStart::Unlimited),
-        };
+        let role = if leads { Role::Leader } else { Role::Learner };
+        let quorum = LeaseStart::Unconfirmed;
         self.service = Some(Service { role, epoch, since_ms: now_ms, quorum });
         self.timer.stop();
         self.learner.forget_clients();
@@ -153,7 +139,10 @@ impl LeaseKeeper {
         if !self.timer.is_excused(now_ms) {
             effects.extend(self.disconnect_unconfirmed(service, clients, now_ms));
         }
-        let report = self.learner.report(service, clients, now_ms, effects);
+        let report = match service.role {
+            Role::Leader => None,
+            Role::Learner => self.learner.report(service, clients, now_ms, effects),
+        };
         effects.push(Effect::Round(report));
     }
 

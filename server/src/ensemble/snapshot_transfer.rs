@@ -15,7 +15,7 @@ use znodefs::Zxid;
 use znodefs_core::tree::{DataTree, RestoreError, SnapshotCursor, TreeRestorer};
 use znodefs_core::zab::{Ensemble, Packet, PeerConnectionId};
 
-use super::message::{self, Message};
+use crate::link::message::Message;
 use crate::link::quorum_port::FrameStream;
 use crate::persistence::{SnapshotError, SnapshotFiles, SnapshotInfo, SnapshotWriter};
 use crate::shared::SharedState;
@@ -95,16 +95,16 @@ impl SnapshotTransfer {
         let encoded = match self.next {
             TransferStep::Begin => {
                 self.next = TransferStep::Block;
-                message::encode(&Message::SnapshotBegin { zxid })
+                Message::SnapshotBegin { zxid }.encode()
             }
             TransferStep::Block => {
                 let Some(block) = self.block() else { return NextMessage::Failed };
-                message::encode(&Message::SnapshotBlock(block.into()))
+                Message::SnapshotBlock(block.into()).encode()
             }
             TransferStep::SnapPacket => {
                 self.next = TransferStep::End;
                 let configuration = std::mem::take(&mut self.configuration);
-                message::encode(&Message::Packet(&Packet::Snap { zxid, configuration }))
+                Message::Packet(Packet::Snap { zxid, configuration }).encode()
             }
             TransferStep::End => return NextMessage::Complete,
         };

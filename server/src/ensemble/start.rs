@@ -18,9 +18,7 @@ use znodefs_core::codec;
 use znodefs_core::session_id::PasswordKey;
 use znodefs_core::tree::{CONFIG_PATH, DataTree};
 use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
-use znodefs_core::zab::{
-    Ensemble, Notification, QuorumVerifier, Recovered, ZabIdentity, ZabSettings,
-};
+use znodefs_core::zab::{Ensemble, QuorumVerifier, Recovered, ZabIdentity, ZabSettings};
 
 use super::core::Core;
 use super::disk::MemberDisk;
@@ -28,7 +26,6 @@ use super::driver::{Driver, DriverParts};
 use super::heartbeat::{self, LastTurn};
 use super::member_io::{MemberIo, ReplicaPorts, SystemIo};
 use super::membership::{self, PortOf, RecoveredMembership};
-use super::message::FRAME_LENGTH_MAX;
 use super::read_only::ReadOnlyMode;
 use super::running_time::{RunningTime, turn_interval_ms};
 use crate::base::address::resolve_to_listen;
@@ -39,6 +36,7 @@ use crate::config::ServerConfig;
 use crate::ensemble::storage_backend::Workers;
 use crate::ensemble::{CoreResult, recovery};
 use crate::error::StartError;
+use crate::link::message::{ElectionMessage, FRAME_LENGTH_MAX};
 use crate::link::quorum_port::QuorumPort;
 use crate::link::{LinkOptions, LinkSet, Plane, Resolver};
 use crate::monitoring::reachability;
@@ -279,8 +277,7 @@ fn start_heartbeat(
     ports: &ReplicaPorts,
     last_turn: LastTurn,
 ) -> io::Result<()> {
-    let mut payload = Vec::new();
-    codec::encode_into(&Notification::heartbeat(), &mut payload).map_err(io::Error::other)?;
+    let payload = ElectionMessage::Heartbeat.encode().map_err(io::Error::other)?;
     let send = ports.links.broadcaster(payload);
     let interval_ms = settings(&shared.config, shared.clock.wall_ms()).ping_interval_ms();
     ports.election.spawn(heartbeat::run(Arc::clone(&shared.clock), last_turn, interval_ms, send));

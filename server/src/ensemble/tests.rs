@@ -6,11 +6,11 @@ use std::fmt::Write;
 use serde::Deserialize;
 use serde_reflection::{Tracer, TracerConfig};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
-use znodefs_core::zab::{Notification, Packet, PeerState};
+use znodefs_core::zab::{Notification, PeerState};
 
-use super::message::ReceivedMessage;
 use crate::link::frame::VERSION;
 use crate::link::handshake::{HandshakeReply, Hello, Plane};
+use crate::link::message::encoding::{MessageRecord, PacketRecord};
 use crate::replica::ForwardedRequest;
 
 /// The output of [`formats`] for the current [`VERSION`].
@@ -30,8 +30,8 @@ fn formats() -> String {
     trace::<HandshakeReply>(tracer);
     trace::<PeerState>(tracer);
     trace::<Notification>(tracer);
-    trace::<Packet>(tracer);
-    trace::<ReceivedMessage>(tracer);
+    trace::<PacketRecord>(tracer);
+    trace::<MessageRecord>(tracer);
     trace::<ForwardedRequest>(tracer);
     trace::<TxnChange>(tracer);
     trace::<TxnBody>(tracer);

@@ -39,7 +39,7 @@ pub(super) struct HeldClients {
     /// The earliest of their deadlines.
     due_ms: Option<u64>,
     /// The token of the `sync` with the new leader after which these connections are served again.
-    pub confirmation: Option<u64>,
+    pub confirmation: Option<zab::SyncToken>,
 }
 
 impl HeldClients {

@@ -73,9 +73,7 @@ pub(super) struct RoleState {
     reattaching: HashMap<SessionId, Vec<Reattaching>>,
     /// Clients whose session the leader does not know, until a `sync` confirms that it still leads.
     /// The key is the token of the `sync`.
-    rejecting: HashMap<u64, Rejecting>,
-    /// When active sessions were last reported to the leader.
-    touches_sent_ms: u64,
+    rejecting: HashMap<zab::SyncToken, Rejecting>,
     /// Whether the leases of its clients need renewals from the leader.
     pub reports: bool,
     /// Clients that may still wait for the reply to their connect request, with session and timeout.
@@ -134,7 +132,6 @@ impl Replica {
         let tick_ms = self.config.tick.as_millis() as u64;
         let role_state = &mut self.role_state;
         role_state.role = if leads { ServingRole::Leading } else { ServingRole::Learning };
-        role_state.touches_sent_ms = self.now.monotonic_ms;
         self.epoch = epoch;
         self.sessions = SessionTracker::new(tick_ms);
         self.local.resume(&self.database.tree.read(), self.now.monotonic_ms);
@@ -687,23 +684,6 @@ impl Replica {
         }
     }
 
-    /// Learner: reports the sessions that were active since the last call.
-    pub fn take_touched(&mut self, effects: &mut Effects) {
-        let now_ms = self.now.monotonic_ms;
-        let role_state = &mut self.role_state;
-        let since_ms = std::mem::replace(&mut role_state.touches_sent_ms, now_ms);
-        let all = self.by_session.iter();
-        let mut touched: Vec<_> = all
-            .filter(|(_, connection)| connection.last_heard.get() >= since_ms)
-            .filter(|(session_id, _)| !self.local.open.contains(**session_id))
-            .collect();
-        // Keeps simulations reproducible.
-        touched.sort_unstable_by_key(|(session_id, _)| **session_id);
-        for (session_id, connection) in touched {
-            touch(*session_id, connection, effects);
-        }
-    }
-
     /// Discards the pending requests of a closed connection and reports its session as active.
     pub(super) fn forget_disconnected(
         &mut self,
@@ -723,7 +703,7 @@ impl Replica {
     }
 
     /// Handles a completed `sync`.
-    pub fn sync_done(&mut self, token: u64, effects: &mut Effects) {
+    pub fn sync_done(&mut self, token: zab::SyncToken, effects: &mut Effects) {
         let role_state = &mut self.role_state;
         if self.held.confirmation == Some(token) {
             self.release_held_clients(effects);

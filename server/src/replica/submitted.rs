@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use znodefs::{ErrorCode, SessionId};
+use znodefs_core::zab::SyncToken;
 
 use self::held::HeldRequests;
 use super::sessions::moves::MOVE;
@@ -121,7 +122,7 @@ struct ConnectionQueue {
 pub(super) struct SubmittedRequests {
     queues: HashMap<ConnectionId, ConnectionQueue>,
     /// The pending syncs by token, oldest first. Those of a session share a token.
-    syncs: HashMap<u64, VecDeque<SyncFor>>,
+    syncs: HashMap<SyncToken, VecDeque<SyncFor>>,
     last_token: u64,
 }
 
@@ -137,12 +138,12 @@ impl SubmittedRequests {
     }
 
     /// Records the purpose of a `sync` that is sent to the leader.
-    pub(crate) fn expect_sync(&mut self, token: u64, purpose: SyncFor) {
+    pub(crate) fn expect_sync(&mut self, token: SyncToken, purpose: SyncFor) {
         self.syncs.entry(token).or_default().push_back(purpose);
     }
 
     /// Takes the purpose of a completed `sync`.
-    pub(crate) fn take_sync(&mut self, token: u64) -> Option<SyncFor> {
+    pub(crate) fn take_sync(&mut self, token: SyncToken) -> Option<SyncFor> {
         let waiting = self.syncs.get_mut(&token)?;
         let purpose = waiting.pop_front();
         if waiting.is_empty() {
@@ -183,9 +184,9 @@ impl SubmittedRequests {
         Some(Arc::clone(identities))
     }
 
-    pub(crate) fn next_token(&mut self) -> u64 {
+    pub(crate) fn next_token(&mut self) -> SyncToken {
         self.last_token += 1;
-        self.last_token
+        SyncToken::Serial(self.last_token)
     }
 
     /// Confirms the syncs of a connection's oldest message, unless the connection is gone.

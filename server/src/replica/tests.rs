@@ -203,12 +203,12 @@ fn reports_renew_a_session_until_it_expires_which_ends_its_lease_at_once() {
 #[test]
 fn a_sync_confirms_no_session_whose_end_is_proposed() {
     let mut core = Core::new();
-    // IDs of server 0 at time 0 are too small for tokens.
-    core.replica.session_ids = SessionIdAllocator::new(zab::ServerId(1), 0);
     let connection = core.connect();
-    let token = connection.outbox().session_id.0.cast_unsigned();
+    let session_id = connection.outbox().session_id;
+    let token = zab::SyncToken::Session(session_id);
+    let unknown = zab::SyncToken::Session(SessionId(session_id.0 + 1));
     assert!(core.replica.renew_for_sync(token));
-    assert!(!core.replica.renew_for_sync(token + 1), "an unknown session");
+    assert!(!core.replica.renew_for_sync(unknown));
     core.write(&connection, 1, &Request::CloseSession);
     assert!(!core.replica.renew_for_sync(token));
 }

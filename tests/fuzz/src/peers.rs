@@ -15,12 +15,12 @@ use znodefs::Zxid;
 use znodefs::wire::membership::parse_members;
 use znodefs_core::codec;
 use znodefs_core::tree::DataTree;
-use znodefs_core::zab::{self, Notification, Packet};
+use znodefs_core::zab::{self, Notification};
 use znodefs_server::ServerConfig;
 use znodefs_server::harness::{
-    Clock, CoreEvent, Disk, Disks, Driver, EnsembleId, Environment, FatalError, LinkEvent,
+    self, Clock, CoreEvent, Disk, Disks, Driver, EnsembleId, Environment, FatalError, LinkEvent,
     LogReading, LogThread, LogWorker, ManualClock, MemberEvent, MemberIo, MemoryDisk, NextMessage,
-    PortEvent, SharedState, SnapshotTask, SnapshotTransfer, Workers, ensemble,
+    PacketRecord, PortEvent, SharedState, SnapshotTask, SnapshotTransfer, Workers, ensemble,
 };
 
 use crate::client::Client;
@@ -49,7 +49,7 @@ enum Step<'a> {
     Packet {
         connection: u8,
         back: bool,
-        packet: Packet,
+        packet: PacketRecord,
     },
     Message {
         connection: u8,
@@ -307,7 +307,7 @@ impl World {
                 self.messages.extend(self.messages.get(usize::from(message) % count).cloned());
             }
             Step::Packet { connection, back, packet } => {
-                let payload = Driver::encode_packet(&packet).expect("a packet");
+                let payload = harness::Message::from(packet).encode().expect("a packet");
                 self.send(connection, back, payload);
             }
             Step::Message { connection, back, payload } => {

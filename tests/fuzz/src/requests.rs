@@ -62,7 +62,7 @@ struct World {
     /// Transactions that are not durable yet.
     waiting: Vec<LogEntry>,
     /// Pending `sync` requests that wait for earlier proposals.
-    syncs: Vec<u64>,
+    syncs: Vec<zab::SyncToken>,
     epoch: Epoch,
     durable: Zxid,
     /// The state that a recovery would create from the log.

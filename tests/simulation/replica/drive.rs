@@ -51,7 +51,12 @@ impl World {
         self.counts.effects += 1;
         let life = self.nodes[node].incarnation;
         match action {
-            Action::Notify { to, payload } => self.notify(node, Plan::node(to), payload),
+            Action::Notify { to, payload } => {
+                match self.plan.mutation.and_then(|mutation| mutation.forges_answer(&payload)) {
+                    Some(answer) => self.notify(Plan::node(to), node, answer),
+                    None => self.notify(node, Plan::node(to), payload),
+                }
+            }
             Action::BreakLink(peer) => {
                 let detail = format!("node {node} rejected a message from {peer}");
                 self.check(violation("members send valid messages", detail));
@@ -104,7 +109,7 @@ impl World {
                 let learner = self.nodes[node].process.as_mut().filter(|process| !process.leads);
                 learner.is_some_and(|process| process.shared_syncs.withholds(connection, payload))
             }
-            other => other.is_some_and(|mutation| mutation.loses_message(payload)),
+            _ => false,
         }
     }
 

@@ -13,7 +13,7 @@ pub mod slowness;
 
 use znodefs::Zxid;
 use znodefs_core::zab::Packet;
-use znodefs_server::harness::Driver;
+use znodefs_server::harness::Message;
 
 use super::client::Link;
 use super::client::request::ClientRequest;
@@ -245,7 +245,7 @@ impl World {
             return;
         }
         let packet = Packet::Handover { successor };
-        let bytes = Driver::encode_packet(&packet).expect("it is short");
+        let bytes = Message::Packet(packet).encode().expect("it is short");
         self.log
             .fault(self.agenda.now(), || format!("node {node} is named as successor of {leader}"));
         for (connection, side) in self.network.connections_of(leader, life) {

@@ -9,8 +9,8 @@ use bytes::{Bytes, BytesMut};
 use znodefs::wire::{ConnectRequest, Decoder, Encode, OpCode, put_frame, take_frame, xid};
 use znodefs::{ErrorCode, SessionId, Zxid};
 use znodefs_core::mutation::Mutation as CoreMutation;
-use znodefs_core::zab::Packet;
-use znodefs_server::harness::{Driver, MemoryDisk};
+use znodefs_core::zab::{Packet, SyncToken};
+use znodefs_server::harness::{ElectionMessage, LeaseMessage, MemoryDisk, Message, Renewal};
 
 use crate::listed::listed;
 
@@ -79,12 +79,21 @@ impl Mutation {
         }
     }
 
-    /// Returns whether a message between members is lost.
-    pub fn loses_message(self, payload: &[u8]) -> bool {
-        // The leader's offer to answer reports.
-        let offer =
-            Packet::Revalidate { session_id: SessionId(0), timeout_ms: 1, valid: Some(false) };
-        self == Mutation::NoLeases && Driver::encode_packet(&offer).is_ok_and(|it| it == payload)
+    /// Returns the answer that a learner gets to a message on the election link, which is then lost.
+    pub fn forges_answer(self, payload: &[u8]) -> Option<Vec<u8>> {
+        let (Mutation::NoLeases, Ok(ElectionMessage::Lease(LeaseMessage::Report(report)))) =
+            (self, ElectionMessage::decode(payload))
+        else {
+            return None;
+        };
+        let renewal = Renewal {
+            epoch: report.epoch,
+            sent_ms: report.renewal_ms,
+            report_ms: report.sent_ms,
+            quorum_age_ms: 0,
+            ended: Vec::new(),
+        };
+        ElectionMessage::Lease(LeaseMessage::Renewal(renewal)).encode().ok()
     }
 
     /// Changes the ConnectRequest of a client. `read_only` tells whether the replica has no quorum.
@@ -166,7 +175,8 @@ impl SharedSyncs {
 }
 
 fn is_sync(payload: &[u8]) -> bool {
-    let encode = |token| Driver::encode_packet(&Packet::Sync { token }).expect("a valid packet");
+    let sync = |number| Message::Packet(Packet::Sync { token: SyncToken::Serial(number) });
+    let encode = |number| sync(number).encode().expect("a valid packet");
     let (one, other) = (encode(0), encode(u64::MAX));
     let before_token = one.iter().zip(&other).take_while(|(one, other)| one == other).count();
     payload.starts_with(&one[..before_token])

@@ -134,7 +134,7 @@ impl Zab {
     }
 
     /// See [`zab::Zab::vouch_for_sync`].
-    pub fn vouch_for_sync(&mut self, token: u64) {
+    pub fn vouch_for_sync(&mut self, token: zab::SyncToken) {
         self.zab.vouch_for_sync(token);
     }
 
@@ -418,7 +418,7 @@ fn forged_pongs(effect: &Effect) -> Vec<Event> {
     };
     let pong = |connection: &PeerConnectionId| Event::Packet {
         connection: *connection,
-        packet: Packet::Ping { sequence: *sequence, touched: Vec::new() },
+        packet: Packet::Ping { sequence: *sequence, peer_timeout_ms: None, touched: Vec::new() },
     };
     to.iter().map(pong).collect()
 }

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use znodefs_wire::{Epoch, SessionId, Zxid};
 
 use super::event::{PeerConnectionId, ReadId};
-use super::packet::{LogEntry, Notification, Packet};
+use super::packet::{LogEntry, Notification, Packet, SyncToken};
 use super::quorum::{Ensemble, QuorumVerifier, ServerId};
 use super::state::disk_queue::DiskTicket;
 
@@ -172,7 +172,7 @@ pub enum Effect {
     /// Complete a sync: everything committed before its request is delivered.
     SyncDone {
         /// The driver's number for the sync.
-        token: u64,
+        token: SyncToken,
     },
 
     /// A clean shutdown is complete. The process may exit after sending all queued packets.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use znodefs_wire::{Epoch, SessionId, Zxid};
 
-use super::packet::{LogEntry, Notification, Packet};
+use super::packet::{LogEntry, Notification, Packet, SyncToken};
 use super::quorum::ServerId;
 use super::state::disk_queue::DiskTicket;
 
@@ -58,6 +58,8 @@ pub enum Event {
         from: ServerId,
         notification: Notification,
     },
+    /// A replica that is too busy to send anything else has said so on the election link.
+    Heartbeat(ServerId),
 
     /// A learner connected to this replica, or this replica connected to its leader.
     Connected {
@@ -101,8 +103,7 @@ pub enum Event {
     /// A client sent `sync`. The result is [`Effect::SyncDone`](super::Effect::SyncDone), unless
     /// the replica stops serving clients before.
     Sync {
-        /// The driver's number for the sync.
-        token: u64,
+        token: SyncToken,
     },
     /// A session was active on this learner.
     SessionTouched {

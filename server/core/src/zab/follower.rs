@@ -8,7 +8,6 @@ use super::event::PeerConnectionId;
 use super::leader::Next;
 use super::packet::Packet;
 use super::quorum::ServerId;
-use super::sessions::NO_SESSION;
 use super::state::ZabState;
 use super::state::disk_queue::DiskTicket;
 
@@ -132,12 +131,14 @@ impl Follower {
             Packet::Proposal { entries } => self.on_proposal(state, entries),
             Packet::Commit { zxid } => self.on_commit(state, zxid),
             Packet::Inform { entries } => self.on_inform(state, entries),
-            Packet::Ping { sequence, touched } => self.on_ping(state, sequence, &touched),
-            Packet::Revalidate { session_id: NO_SESSION, timeout_ms, valid: Some(true) } => {
-                self.predecessor = Some(Epoch(timeout_ms.cast_unsigned()));
+            Packet::Ping { sequence, peer_timeout_ms, .. } => {
+                self.on_ping(state, sequence, peer_timeout_ms)
+            }
+            Packet::LogsMoves { predecessor } => {
+                self.predecessor = Some(predecessor);
                 Next::Stay
             }
-            Packet::Revalidate { session_id, timeout_ms, valid: Some(valid) } => {
+            Packet::Revalidated { session_id, timeout_ms, valid } => {
                 let revalidated = Effect::SessionRevalidated { session_id, timeout_ms, valid };
                 state.effects.push(revalidated);
                 Next::Stay

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use znodefs_wire::{Epoch, Zxid};
 
 use super::event::{PeerConnectionId, ReadId};
-use super::packet::{LearnerInfo, Packet};
+use super::packet::{LearnerInfo, Packet, SyncToken};
 use super::quorum::ServerId;
 use super::state::ZabState;
 use super::state::disk_queue::DiskTicket;
@@ -45,7 +45,7 @@ pub(super) enum Next {
 pub(super) struct PendingSync {
     /// The learner that forwarded it, or `None` for a client of the leader.
     pub(super) learner: Option<PeerConnectionId>,
-    pub(super) token: u64,
+    pub(super) token: SyncToken,
     /// The ping that a quorum must answer first.
     pub(super) sequence: u64,
     /// The zxid that must be committed first.
@@ -265,10 +265,10 @@ impl Leader {
             Packet::ObserverInfo(info) => self.on_info(state, connection, peer, info, true),
             Packet::AckEpoch(ack) => self.on_ack_epoch(state, connection, &ack),
             Packet::Ack(ack) => self.on_ack(state, connection, ack),
-            Packet::Ping { sequence, touched } => {
+            Packet::Ping { sequence, touched, .. } => {
                 self.on_pong(state, connection, sequence, touched)
             }
-            Packet::Revalidate { session_id, timeout_ms, valid: None } => {
+            Packet::Revalidate { session_id, timeout_ms } => {
                 self.on_revalidate(state, connection, session_id, timeout_ms)
             }
             Packet::Request { payload } => self.on_request(state, connection, payload),

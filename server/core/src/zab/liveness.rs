@@ -9,7 +9,7 @@
 //! A replica that is slow is alive:
 //!
 //! - Any part of a message counts, and a learner reports by itself while pings wait after proposals.
-//! - A busy replica sends [heartbeats](Notification::heartbeat), which count up to `initLimit`.
+//! - A busy replica sends [heartbeats](super::Event::Heartbeat), which count up to `initLimit`.
 //! - `initLimit` is the time without progress, on the network or on a disk.
 //! - A follower is too slow only if it lags behind a quorum that can go on without it.
 

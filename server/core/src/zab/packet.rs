@@ -1,5 +1,4 @@
-//! The messages between replicas, encoded by [`crate::codec`]. The driver adds framing, checksums
-//! and versions.
+//! The messages between replicas. The driver encodes them, and adds framing, checksums and versions.
 //!
 //! Names follow ZooKeeper's `Leader.java`. Acknowledgements can be created only from
 //! [`DurableFacts`], so none can be sent before the data is on disk.
@@ -81,23 +80,7 @@ pub struct Notification {
 
 impl Vote {
     /// A vote for no replica, which no replica accepts.
-    pub(super) const BLANK: Vote =
-        Vote { epoch: Epoch(0), zxid: Zxid::ZERO, leader: ServerId(u32::MAX) };
-}
-
-impl Notification {
-    /// Returns the notification of a replica that is too busy to send anything else. Rounds begin
-    /// with 1, and versions without heartbeats ignore the notifications of observers.
-    pub fn heartbeat() -> Notification {
-        Notification {
-            state: PeerState::Observing,
-            round: 0,
-            vote: Vote::BLANK,
-            data_state: DataState { initialized: true, has_data: true },
-            configuration: Ensemble::default(),
-            proposed: None,
-        }
-    }
+    pub const BLANK: Vote = Vote { epoch: Epoch(0), zxid: Zxid::ZERO, leader: ServerId(u32::MAX) };
 }
 
 /// The first message of a learner on a connection to its leader.
@@ -170,8 +153,17 @@ impl Ack {
     }
 }
 
+/// Identifies a sync to the replica that has asked for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum SyncToken {
+    /// A number of that replica. The leader waits for all earlier proposals.
+    Serial(u64),
+    /// The session that asks. If it is open, the leader need not wait for proposals.
+    Session(SessionId),
+}
+
 /// A message between a learner and its leader.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Packet {
     /// Learner, discovery: a voter joins.
     FollowerInfo(LearnerInfo),
@@ -237,32 +229,33 @@ pub enum Packet {
     Ping {
         /// The leader's number for the ping.
         sequence: u64,
-        /// Sessions with their timeouts in milliseconds. From the leader: session 0 with its
-        /// `quorum.peerTimeout`, if it has one; learners that do not know the setting ignore it.
+        /// From the leader: its `quorum.peerTimeout`, if it has one.
+        peer_timeout_ms: Option<u64>,
+        /// From the learner: sessions with their timeouts in milliseconds.
         touched: Vec<(SessionId, i32)>,
     },
-    /// Learner: asks whether a session is open. The leader answers with `valid`. Before UPTODATE,
-    /// an unsolicited answer about session 0 announces that the leader logs session moves;
-    /// `timeout_ms` then carries the leader's previous epoch.
-    Revalidate {
+    /// Leader, before UPTODATE: it logs session moves, so the learner may keep its clients.
+    LogsMoves {
+        /// The leader's `currentEpoch` before its election.
+        predecessor: Epoch,
+    },
+    /// Learner: asks whether a session is open.
+    Revalidate { session_id: SessionId, timeout_ms: i32 },
+    /// Leader: answers `Revalidate`.
+    Revalidated {
         session_id: SessionId,
         timeout_ms: i32,
-        /// The leader's answer.
-        valid: Option<bool>,
+        /// Whether the session is open.
+        valid: bool,
     },
     /// Learner: forwards the request of a client.
     Request {
         /// The encoded request, which is opaque to the protocol.
-        #[serde(deserialize_with = "crate::codec::shared::bytes")]
         payload: Bytes,
     },
     /// Learner: requests a sync. The leader answers after it has confirmed that it still leads and
     /// has committed all earlier proposals.
-    Sync {
-        /// The learner's number for the sync. If that is the ID of an open session, the leader
-        /// need not wait for proposals; versions up to 0.4 do.
-        token: u64,
-    },
+    Sync { token: SyncToken },
     /// Leader: appoints its successor before it shuts down or after it lost its vote. ZooKeeper has
     /// this only for reconfigurations.
     Handover {
@@ -274,27 +267,6 @@ pub enum Packet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec;
-
-    #[test]
-    fn packets_are_encoded_and_decoded() {
-        let entries: Arc<[LogEntry]> =
-            [LogEntry { zxid: Zxid::new(Epoch(3), 7), payload: Bytes::from_static(b"set /a") }]
-                .into();
-        let packets = [
-            Packet::AckEpoch(AckEpoch::without_promise(Epoch(2), Zxid::new(Epoch(2), 9))),
-            Packet::Proposal { entries: entries.clone() },
-            Packet::Inform { entries },
-            Packet::Ack(Ack::forged(Zxid::new(Epoch(3), 7))),
-            Packet::Ping { sequence: 4, touched: vec![(SessionId(17), 4000)] },
-            Packet::Handover { successor: ServerId(2) },
-        ];
-        for packet in packets {
-            let mut bytes = Vec::new();
-            codec::encode_into(&packet, &mut bytes).unwrap();
-            assert_eq!(codec::decode::<Packet>(&bytes).unwrap(), packet);
-        }
-    }
 
     /// `FastLeaderElection.totalOrderPredicate`: epoch, then zxid, then server id.
     #[test]

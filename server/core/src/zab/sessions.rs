@@ -13,13 +13,9 @@ use super::effect::Effect;
 use super::event::PeerConnectionId;
 use super::follower::Follower;
 use super::leader::{HandlerPhase, Leader, Next, PendingSync};
-use super::packet::Packet;
+use super::packet::{Packet, SyncToken};
 use super::settings::PINGS_PER_TIMEOUT;
 use super::state::ZabState;
-
-/// The session ID in a packet that carries an announcement of the leader, such as its
-/// `quorum.peerTimeout`, and concerns no session.
-pub(super) const NO_SESSION: SessionId = SessionId(0);
 
 /// The number of a learner's ping that answers none. The leader counts from 1.
 const UNSOLICITED_PING: u64 = 0;
@@ -28,7 +24,7 @@ impl Zab {
     /// Lets the `sync` with this token, which must be the next event, complete without waiting for
     /// uncommitted proposals. No client can have seen those. The caller guarantees that none of
     /// them is a write of the requesting client or closes its session.
-    pub fn vouch_for_sync(&mut self, token: u64) {
+    pub fn vouch_for_sync(&mut self, token: SyncToken) {
         self.state.vouched = Some(token);
     }
 }
@@ -70,7 +66,7 @@ impl Leader {
         &mut self,
         state: &mut ZabState,
         learner: Option<PeerConnectionId>,
-        token: u64,
+        token: SyncToken,
     ) -> Next {
         if !self.is_established() {
             return Next::Stay;
@@ -94,9 +90,8 @@ impl Leader {
     pub(super) fn ping(&mut self, state: &mut ZabState) {
         self.ping_sequence += 1;
         let to = self.connections(|_| true);
-        let announce = |timeout| (NO_SESSION, i32::try_from(timeout).unwrap_or(i32::MAX));
-        let touched = state.settings.peer_timeout_ms.map(announce).into_iter().collect();
-        let packet = Packet::Ping { sequence: self.ping_sequence, touched };
+        let (sequence, peer_timeout_ms) = (self.ping_sequence, state.settings.peer_timeout_ms);
+        let packet = Packet::Ping { sequence, peer_timeout_ms, touched: Vec::new() };
         state.send_all(to, packet);
     }
 
@@ -156,7 +151,7 @@ impl Leader {
 
 impl Follower {
     /// Requests a sync for a local client. The leader renews the touched sessions before it answers.
-    pub(super) fn sync(&mut self, state: &mut ZabState, token: u64) {
+    pub(super) fn sync(&mut self, state: &mut ZabState, token: SyncToken) {
         if state.serving {
             if !state.touched.is_empty() {
                 self.report(state, UNSOLICITED_PING);
@@ -166,7 +161,7 @@ impl Follower {
     }
 
     /// Handles the answer to a sync. All commits that it covers have already arrived.
-    pub(super) fn on_sync_answer(&mut self, state: &mut ZabState, token: u64) -> Next {
+    pub(super) fn on_sync_answer(&mut self, state: &mut ZabState, token: SyncToken) -> Next {
         if !self.is_active() {
             return Next::Look("unexpected SYNC");
         }
@@ -181,10 +176,9 @@ impl Follower {
         &mut self,
         state: &mut ZabState,
         sequence: u64,
-        announced: &[(SessionId, i32)],
+        leader_timeout_ms: Option<u64>,
     ) -> Next {
-        if let [(NO_SESSION, theirs)] = announced {
-            let theirs = u64::from(theirs.unsigned_abs());
+        if let Some(theirs) = leader_timeout_ms {
             self.ping_interval_ms = self.ping_interval_ms.min(theirs / PINGS_PER_TIMEOUT);
             if let Some(own) = state.settings.peer_timeout_ms.filter(|_| self.is_active()) {
                 self.peer_timeout_ms = own.max(theirs);
@@ -195,7 +189,7 @@ impl Follower {
     }
 
     /// Returns whether the leader's next ping is late, for example because it waits after proposals.
-    pub(super) fn is_report_due(&self, now: u64) -> bool {
+    fn is_report_due(&self, now: u64) -> bool {
         self.knows_epoch() && self.reported_at + self.ping_interval_ms * 3 / 2 < now
     }
 
@@ -209,7 +203,7 @@ impl Follower {
     fn report(&mut self, state: &mut ZabState, sequence: u64) {
         self.reported_at = state.now;
         let touched = std::mem::take(&mut state.touched).into_iter().collect();
-        self.send(state, Packet::Ping { sequence, touched });
+        self.send(state, Packet::Ping { sequence, peer_timeout_ms: None, touched });
     }
 
     /// Forwards the request of a local client.

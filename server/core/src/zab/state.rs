@@ -17,7 +17,7 @@ use znodefs_wire::{Epoch, SessionId, Zxid};
 
 use super::effect::Effect;
 use super::event::{OnDisk, PeerConnectionId};
-use super::packet::{DataState, LearnerInfo, LogEntry, Packet, Vote};
+use super::packet::{DataState, LearnerInfo, LogEntry, Packet, SyncToken, Vote};
 use super::quorum::{Ensemble, QuorumVerifier, ServerId};
 use super::settings::{Recovered, ZabIdentity, ZabSettings};
 use continuity::Continuity;
@@ -65,9 +65,9 @@ pub(super) struct ZabState {
     /// Sessions active here since the last ping, with their timeouts.
     pub(super) touched: BTreeMap<SessionId, i32>,
     /// The token of the next sync, if that need not wait for proposals.
-    pub(super) vouched: Option<u64>,
+    pub(super) vouched: Option<SyncToken>,
     /// Confirmed syncs with the zxid that must be delivered first.
-    syncs: VecDeque<(Zxid, u64)>,
+    syncs: VecDeque<(Zxid, SyncToken)>,
     /// Committed transactions were lost from the disk.
     incomplete: bool,
     initialize: bool,
@@ -312,7 +312,7 @@ impl ZabState {
     }
 
     /// Completes a local sync once `zxid` is delivered.
-    pub(super) fn complete_sync(&mut self, token: u64, zxid: Zxid) {
+    pub(super) fn complete_sync(&mut self, token: SyncToken, zxid: Zxid) {
         self.syncs.push_back((zxid, token));
         self.deliver();
     }

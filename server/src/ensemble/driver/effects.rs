@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 
 use tracing::{info, warn};
 use znodefs::{Epoch, Zxid};
-use znodefs_core::codec;
 use znodefs_core::tree::SnapshotCursor;
 use znodefs_core::zab::{
     DiskTicket, Effect, Ensemble, LogEntry, LogRead, Notification, Packet, PeerConnectionId,
@@ -16,9 +15,9 @@ use crate::ensemble::CoreResult;
 use crate::ensemble::disk::EpochKind;
 use crate::ensemble::driver::Driver;
 use crate::ensemble::log_read::{LogReading, LogRequest};
-use crate::ensemble::message::{ENTRY_BYTES_MAX, Message, SharedIdentity};
 use crate::ensemble::snapshot_transfer::SnapshotTransfer;
 use crate::error::FatalError;
+use crate::link::message::{ENTRY_BYTES_MAX, ElectionMessage, Message, SharedIdentity};
 use crate::persistence::{EnsembleId, SnapshotError};
 use crate::shared::core_event::{CoreEvent, MemberEvent};
 
@@ -93,8 +92,8 @@ impl Driver {
 
     fn notify(&mut self, to: &[ServerId], mut notification: Notification) -> CoreResult {
         self.add_server_lines(&mut notification);
-        let mut payload = Vec::new();
-        codec::encode_into(&notification, &mut payload)
+        let payload = ElectionMessage::Notification(notification)
+            .encode()
             .map_err(|error| FatalError::Encode("a notification", error))?;
         for peer in to {
             // Notifications may be lost; the protocol resends them.
@@ -185,19 +184,22 @@ impl Driver {
         self.before_sending(to, &packet)?;
         match packet {
             Packet::Proposal { entries } if payload_bytes(&entries) > ENTRY_BYTES_MAX => {
-                split(&entries)
-                    .try_for_each(|entries| self.send_whole(to, &Packet::Proposal { entries }))
+                split(&entries).try_for_each(|entries| {
+                    self.send_whole(to, Message::Packet(Packet::Proposal { entries }))
+                })
             }
             Packet::Inform { entries } if payload_bytes(&entries) > ENTRY_BYTES_MAX => {
-                split(&entries)
-                    .try_for_each(|entries| self.send_whole(to, &Packet::Inform { entries }))
+                split(&entries).try_for_each(|entries| {
+                    self.send_whole(to, Message::Packet(Packet::Inform { entries }))
+                })
             }
-            other => self.send_whole(to, &other),
+            other => self.send_whole(to, Message::Packet(other)),
         }
     }
 
-    pub(super) fn send_whole(&mut self, to: &[PeerConnectionId], packet: &Packet) -> CoreResult {
-        codec::encode_into(&Message::Packet(packet), &mut self.encoded)
+    pub(super) fn send_whole(&mut self, to: &[PeerConnectionId], message: Message) -> CoreResult {
+        message
+            .encode_into(&mut self.encoded)
             .map_err(|error| FatalError::Encode("a packet", error))?;
         for connection in to {
             self.io.send(connection.0, &self.encoded);

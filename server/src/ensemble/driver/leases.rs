@@ -2,14 +2,13 @@
 
 use tracing::warn;
 use znodefs::Epoch;
-use znodefs_core::codec::CodecError;
 use znodefs_core::zab::{Packet, PeerConnectionId, RoleKind};
 
 use super::Driver;
 use crate::ensemble::CoreResult;
 use crate::ensemble::leases::{Effect, Event, Route, Voters};
-use crate::ensemble::message::{ANSWERS_REPORTS, LeaseMessage, Report};
 use crate::error::FatalError;
+use crate::link::message::{ElectionMessage, LeaseMessage, Message, Report};
 
 impl Driver {
     /// Passes on an event. Its effects, if any, wait for the next call that executes them.
@@ -52,7 +51,7 @@ impl Driver {
         packet: &Packet,
     ) -> CoreResult {
         match *packet {
-            Packet::UpToDate { .. } => return self.send_whole(to, &ANSWERS_REPORTS),
+            Packet::UpToDate { .. } => return self.send_whole(to, Message::AnswersReports),
             Packet::Ping { sequence, .. } => {
                 for &PeerConnectionId(connection) in to {
                     self.tell_leases(Event::PingSent { connection, sequence });
@@ -63,38 +62,9 @@ impl Driver {
         Ok(())
     }
 
-    /// Takes note of a packet that has arrived.
-    pub(super) fn note_packet(&mut self, connection: u64, packet: &Packet) {
-        match *packet {
-            Packet::Ping { sequence, .. } => {
-                self.tell_leases(Event::PingReceived { connection, sequence });
-            }
-            Packet::Revalidate { .. } if *packet == ANSWERS_REPORTS => {
-                self.tell_leases(Event::ReportsOffered(connection));
-            }
-            _ => {}
-        }
-    }
-
-    pub(super) fn on_lease_message(
-        &mut self,
-        route: Route,
-        message: Result<LeaseMessage, CodecError>,
-    ) -> CoreResult {
-        match (message, route) {
-            (Ok(message), _) => {
-                self.tell_leases_with_voters(|voters| Event::Message { route, message, voters });
-                self.execute_lease_effects()
-            }
-            (Err(error), Route::Quorum(connection)) => {
-                self.reject(connection, &format!("malformed message: {error}"))
-            }
-            (Err(error), Route::Election(peer)) => {
-                warn!(%peer, %error, "invalid message on the election link");
-                self.io.break_link(peer, "invalid message");
-                Ok(())
-            }
-        }
+    pub(super) fn on_lease_message(&mut self, route: Route, message: LeaseMessage) -> CoreResult {
+        self.tell_leases_with_voters(|voters| Event::Message { route, message, voters });
+        self.execute_lease_effects()
     }
 
     fn execute_lease_effects(&mut self) -> CoreResult {
@@ -120,7 +90,7 @@ impl Driver {
                 Effect::Round(report) => self.end_round(report)?,
                 Effect::Answer { route, sessions, mut renewal } => {
                     renewal.ended = self.replica.renew_sessions(&sessions);
-                    self.send_lease_message(&[route], &LeaseMessage::Renewal(renewal))?;
+                    self.send_lease_message(route, LeaseMessage::Renewal(renewal))?;
                 }
             }
         }
@@ -138,17 +108,21 @@ impl Driver {
         }
         let Some((routes, mut report)) = report else { return Ok(()) };
         report.sessions.splice(..0, connecting);
-        self.send_lease_message(&routes, &LeaseMessage::Report(report))
-    }
-
-    fn send_lease_message(&self, routes: &[Route], message: &LeaseMessage) -> CoreResult {
-        let payload = message.encode().map_err(|error| FatalError::Encode("a renewal", error))?;
         for route in routes {
-            match *route {
-                Route::Quorum(connection) => self.io.send(connection, &payload),
-                Route::Election(peer) => self.io.notify(peer, &payload),
-            }
+            self.send_lease_message(route, LeaseMessage::Report(report.clone()))?;
         }
         Ok(())
+    }
+
+    fn send_lease_message(&self, route: Route, message: LeaseMessage) -> CoreResult {
+        let sent = match route {
+            Route::Quorum(connection) => {
+                Message::Lease(message).encode().map(|bytes| self.io.send(connection, &bytes))
+            }
+            Route::Election(peer) => {
+                ElectionMessage::Lease(message).encode().map(|bytes| self.io.notify(peer, &bytes))
+            }
+        };
+        sent.map_err(|error| FatalError::Encode("a renewal", error))
     }
 }

@@ -4,9 +4,9 @@ use tracing::warn;
 use znodefs_core::zab::{Notification, ServerId};
 
 use crate::ensemble::driver::Driver;
-use crate::ensemble::message::SharedIdentity;
 use crate::ensemble::origin::{OwnData, Verdict};
 use crate::error::FatalError;
+use crate::link::message::SharedIdentity;
 
 impl Driver {
     fn own_data(&mut self) -> OwnData {

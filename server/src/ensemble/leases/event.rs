@@ -5,7 +5,7 @@ use std::sync::Arc;
 use znodefs::{Epoch, SessionId};
 use znodefs_core::zab::{QuorumVerifier, ServerId};
 
-use crate::ensemble::message::{LeaseMessage, Renewal, Report};
+use crate::link::message::{LeaseMessage, Renewal, Report};
 pub(in crate::ensemble) use crate::replica::Clients;
 use crate::shared::connection::Connection;
 use crate::shared::lease::LeaseStart;
@@ -50,8 +50,6 @@ pub(in crate::ensemble) enum Event<'a> {
         connection: u64,
         sequence: u64,
     },
-    /// The leader on this connection answers reports.
-    ReportsOffered(u64),
     /// This member is alive, but busy.
     Heartbeat(ServerId),
     /// The member begins to serve clients.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use znodefs_core::zab::ServerId;
 
 use super::{Effect, Route, Service, Voters};
-use crate::ensemble::message::{Renewal, Report};
+use crate::link::message::{Renewal, Report};
 use crate::shared::lease::LeaseStart;
 
 /// The connection of a learner.

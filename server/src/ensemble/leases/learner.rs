@@ -10,7 +10,7 @@ use znodefs::SessionId;
 use znodefs_core::zab::ServerId;
 
 use super::{Clients, Effect, Route, Service};
-use crate::ensemble::message::{Renewal, Report};
+use crate::link::message::{Renewal, Report};
 use crate::shared::connection::{Connection, ConnectionId};
 use crate::shared::lease::LeaseStart;
 
@@ -18,12 +18,6 @@ use crate::shared::lease::LeaseStart;
 struct Link {
     leader: ServerId,
     connected_ms: u64,
-    /// `None` unless the leader answers reports.
-    round_trips: Option<RoundTrips>,
-}
-
-#[derive(Default)]
-struct RoundTrips {
     /// When the last report was sent, unless it was answered on the quorum connection.
     unanswered_ms: Option<u64>,
     /// The leader's time in its newest renewal.
@@ -48,7 +42,10 @@ pub(super) struct Learner {
 
 impl Learner {
     pub(super) fn connected(&mut self, connection: u64, leader: ServerId, now_ms: u64) {
-        self.links.insert(connection, Link { leader, connected_ms: now_ms, round_trips: None });
+        self.links.insert(
+            connection,
+            Link { leader, connected_ms: now_ms, unanswered_ms: None, renewal_ms: None },
+        );
     }
 
     pub(super) fn disconnected(&mut self, connection: u64) {
@@ -59,21 +56,11 @@ impl Learner {
         self.links.values().any(|link| link.leader == peer)
     }
 
-    pub(super) fn reports_offered(&mut self, connection: u64) {
-        if let Some(link) = self.links.get_mut(&connection) {
-            link.round_trips.get_or_insert_default();
-        }
-    }
-
-    pub(super) fn sends_reports(&self) -> bool {
-        self.links.values().any(|link| link.round_trips.is_some())
-    }
-
     pub(super) fn forget_clients(&mut self) {
         self.unrenewed.clear();
     }
 
-    /// Returns the next report with its routes, if a leader answers reports.
+    /// Returns the next report with its routes, unless the leader is lost.
     pub(super) fn report(
         &mut self,
         service: &Service,
@@ -81,15 +68,13 @@ impl Learner {
         now_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> Option<(Vec<Route>, Report)> {
-        let mut links = self.links.iter_mut();
-        let (connection, leader, trips) =
-            links.find_map(|(id, link)| Some((*id, link.leader, link.round_trips.as_mut()?)))?;
+        let (&connection, link) = self.links.iter_mut().next()?;
         let mut routes = vec![Route::Quorum(connection)];
-        if trips.unanswered_ms.replace(now_ms).is_some() {
-            routes.push(Route::Election(leader));
+        if link.unanswered_ms.replace(now_ms).is_some() {
+            routes.push(Route::Election(link.leader));
         }
         // The start of the leader's clock claims nothing.
-        let renewal_ms = trips.renewal_ms.unwrap_or_default();
+        let renewal_ms = link.renewal_ms.unwrap_or_default();
         for (session_id, connection) in clients.connections {
             if clients.local.contains(*session_id) {
                 effects.push(Effect::Renewed(Arc::clone(connection), LeaseStart::at(now_ms)));
@@ -116,15 +101,15 @@ impl Learner {
     ) {
         let &Renewal { epoch, sent_ms, report_ms, quorum_age_ms, ref ended } = renewal;
         let newest = self.links.iter_mut().rfind(|(id, link)| route.matches(**id, link.leader));
-        let Some((_, Link { connected_ms, round_trips: Some(trips), .. })) = newest else { return };
+        let Some((_, link)) = newest else { return };
         // On the election link, it may belong to an earlier connection.
-        if epoch != service.epoch || !(*connected_ms..=now_ms).contains(&report_ms) {
+        if epoch != service.epoch || !(link.connected_ms..=now_ms).contains(&report_ms) {
             return;
         }
         if let Route::Quorum(_) = route {
-            trips.unanswered_ms.take_if(|unanswered_ms| *unanswered_ms <= report_ms);
+            link.unanswered_ms.take_if(|unanswered_ms| *unanswered_ms <= report_ms);
         }
-        trips.renewal_ms = trips.renewal_ms.max(Some(sent_ms));
+        link.renewal_ms = link.renewal_ms.max(Some(sent_ms));
         self.unrenewed.retain(|_, Unrenewed { connection, session_id, first_report_ms, .. }| {
             if report_ms < *first_report_ms {
                 return true;

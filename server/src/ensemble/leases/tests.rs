@@ -12,7 +12,7 @@ use znodefs_core::session_tracker::SessionTracker;
 use znodefs_core::zab::{Ensemble, QuorumVerifier, ServerId};
 
 use super::*;
-use crate::ensemble::message::{Renewal, Report};
+use crate::link::message::{Renewal, Report};
 use crate::shared::connection::{Connection, ConnectionId, Phase};
 
 const EPOCH: u32 = 5;
@@ -30,7 +30,6 @@ enum Step {
     Accept(u64),
     Dial(u64),
     Lose(u64),
-    Offer(u64),
     /// A connection, and the number of a ping.
     Ping(u64, u64),
     Pong(u64, u64),
@@ -134,7 +133,6 @@ impl Member {
             Step::Accept(connection) => connected(connection, false),
             Step::Dial(connection) => connected(connection, true),
             Step::Lose(connection) => Event::Disconnected(connection),
-            Step::Offer(connection) => Event::ReportsOffered(connection),
             Step::Ping(connection, sequence) => Event::PingSent { connection, sequence },
             Step::Pong(connection, sequence) => Event::PingReceived { connection, sequence },
             Step::Busy(peer) => Event::Heartbeat(ServerId(peer)),

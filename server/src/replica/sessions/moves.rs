@@ -23,7 +23,8 @@ use znodefs_core::tree::DataTree;
 use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
 use znodefs_core::zab;
 
-use super::{NO_SESSION, syncs};
+use super::NO_SESSION;
+use crate::link::message::encoding::session_token;
 use crate::replica::forwarded_request::ForwardedRequest;
 use crate::replica::submitted::{Move, MoveStage, NewClient, SyncFor};
 use crate::replica::{Effects, Replica};
@@ -66,7 +67,7 @@ impl Replica {
         let (state, now_ms) = (&mut self.role_state, self.now.monotonic_ms);
         while let Some((_, connection)) = state.moves_due.pop_front_if(|(due, _)| *due <= now_ms) {
             let moving = state.submitted.unanswered_move(connection);
-            if let Some(token) = moving.and_then(|it| syncs::token_of(it.client.session_id)) {
+            if let Some(token) = moving.and_then(|it| session_token(it.client.session_id)) {
                 state.submitted.expect_sync(token, SyncFor::Move(connection));
                 effects.zab.push(zab::Event::Sync { token });
             }

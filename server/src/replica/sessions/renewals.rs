@@ -20,7 +20,7 @@ pub(crate) struct Clients<'a> {
 }
 
 impl Replica {
-    /// Begins the leases under a new leader, which either answers reports or needs none. Connections
+    /// Begins the leases under a new leader, to which a learner `reports`. Connections
     /// that were held send nothing before the leader has renewed their sessions.
     pub(crate) fn begin_leases(&mut self, reports: bool) {
         self.role_state.reports = reports;

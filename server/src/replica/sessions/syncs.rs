@@ -16,25 +16,16 @@
 //!
 //! The syncs that a connection has sent since its last message to the leader share the next one.
 
-use znodefs::SessionId;
-use znodefs_core::zab;
+use znodefs_core::zab::{self, SyncToken};
 
+use crate::link::message::encoding;
 use crate::replica::submitted::SyncFor;
 use crate::replica::{Effects, Replica};
 use crate::shared::connection::Connection;
 
-/// `sync` tokens below this are serial numbers, and the others are session IDs, whose high bits
-/// hold the server ID and a timestamp.
-const SESSION_TOKEN_MIN: u64 = 1 << 48;
-
 /// The number of unanswered messages for the syncs of one connection. It bounds what the leader keeps
 /// for a client.
 const MESSAGES_IN_FLIGHT_MAX: usize = 16;
-
-/// Returns the token that names a session, unless it could be taken for a serial number.
-pub(super) fn token_of(session_id: SessionId) -> Option<u64> {
-    Some(session_id.0.cast_unsigned()).filter(|token| *token >= SESSION_TOKEN_MIN)
-}
 
 impl Replica {
     /// Asks the leader to confirm the syncs of a connection that have no message yet.
@@ -44,7 +35,8 @@ impl Replica {
         effects: &mut Effects,
     ) {
         let outbox = connection.outbox();
-        let session_token = token_of(outbox.session_id).filter(|_| outbox.is_settled);
+        let session_token =
+            encoding::session_token(outbox.session_id).filter(|_| outbox.is_settled);
         drop(outbox);
 
         // A second serial number would wait for more proposals than the first, whose answer settles
@@ -59,9 +51,9 @@ impl Replica {
     }
 
     /// Leader: renews the session that the token of a `sync` names. Returns false unless it is open.
-    pub(crate) fn renew_for_sync(&mut self, token: u64) -> bool {
-        let session_id = SessionId(token.cast_signed());
-        let is_open = token >= SESSION_TOKEN_MIN && self.sessions.is_open(session_id);
+    pub(crate) fn renew_for_sync(&mut self, token: SyncToken) -> bool {
+        let SyncToken::Session(session_id) = token else { return false };
+        let is_open = self.sessions.is_open(session_id);
         if is_open {
             self.sessions.touch(session_id, self.now.monotonic_ms);
         }

@@ -16,12 +16,12 @@ fn with_settled_client() -> (Core, Arc<Connection>) {
 
 impl Core {
     /// Takes the tokens of the syncs that the replica has asked for.
-    fn take_tokens(&mut self) -> Vec<u64> {
+    fn take_tokens(&mut self) -> Vec<zab::SyncToken> {
         let token = |event| if let zab::Event::Sync { token } = event { Some(token) } else { None };
         self.effects.zab.drain(..).filter_map(token).collect()
     }
 
-    fn answer_sync(&mut self, token: u64) {
+    fn answer_sync(&mut self, token: zab::SyncToken) {
         self.replica.sync_done(token, &mut self.effects);
         self.proposed.extend(std::mem::take(&mut self.effects.append).into_entries());
     }

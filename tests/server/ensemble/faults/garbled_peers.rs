@@ -11,10 +11,11 @@ use tokio::runtime::Runtime;
 use znodefs::{Epoch, SessionId, Zxid};
 use znodefs_core::codec;
 use znodefs_core::zab::{
-    AckEpoch, DataState, LearnerInfo, LogEntry, Notification, Packet, PeerState, ServerId, Vote,
+    AckEpoch, DataState, LearnerInfo, LogEntry, Notification, Packet, PeerState, ServerId,
+    SyncToken, Vote,
 };
 use znodefs_server::harness::frame::{HEADER_LENGTH, put_frame};
-use znodefs_server::harness::{Hello, Plane};
+use znodefs_server::harness::{Hello, Message, Plane};
 use znodefs_tests::{Ensemble, Random, WireClient, wait_until};
 
 use crate::load::{Load, assert_nothing_is_lost};
@@ -23,9 +24,6 @@ const LIMIT: Duration = Duration::from_secs(40);
 
 /// How long to wait for a reply that may not come.
 const ANSWER_LIMIT: Duration = Duration::from_millis(100);
-
-/// The tag that precedes a packet of the protocol in messages between leader and learner.
-const PACKET_TAG: u8 = 3;
 
 /// The maximum increase of a member's memory.
 const MORE_MIB_MAX: u64 = 96;
@@ -79,13 +77,13 @@ fn packets() -> Vec<Vec<u8>> {
         Packet::Proposal { entries: entries.clone() },
         Packet::Commit { zxid },
         Packet::Inform { entries },
-        Packet::Ping { sequence: 3, touched: vec![(session_id, 4000)] },
-        Packet::Revalidate { session_id, timeout_ms: 4000, valid: None },
+        Packet::Ping { sequence: 3, peer_timeout_ms: None, touched: vec![(session_id, 4000)] },
+        Packet::Revalidate { session_id, timeout_ms: 4000 },
         Packet::Request { payload: Bytes::from_static(b"create /a") },
-        Packet::Sync { token: 5 },
+        Packet::Sync { token: SyncToken::Serial(5) },
         Packet::Handover { successor: ServerId(2) },
     ];
-    packets.iter().map(|packet| [&[PACKET_TAG], &encoded(packet)[..]].concat()).collect()
+    packets.map(|packet| Message::Packet(packet).encode().expect("a small packet")).into()
 }
 
 fn notification() -> Vec<u8> {

@@ -1,8 +1,7 @@
 //! Members that are alive but late: slow disks, slow links, busy cores, and pauses of all members.
 
-use znodefs_core::codec;
-use znodefs_core::zab::{Notification, ZabSettings};
-use znodefs_server::harness::{CoreEvent, Disk, MemberEvent, PortEvent};
+use znodefs_core::zab::ZabSettings;
+use znodefs_server::harness::{CoreEvent, Disk, ElectionMessage, MemberEvent, PortEvent};
 
 use crate::network::Side;
 use crate::replica::world::{Happening, World};
@@ -161,8 +160,7 @@ impl World {
 
     /// Sends the heartbeat of a busy member.
     pub fn send_heartbeat(&mut self, node: usize, life: u32) {
-        let mut payload = Vec::new();
-        codec::encode_into(&Notification::heartbeat(), &mut payload).expect("it is short");
+        let payload = ElectionMessage::Heartbeat.encode().expect("it is short");
         if self.process(node, life).is_some() {
             for peer in (0..self.nodes.len()).filter(|peer| *peer != node) {
                 self.notify(node, peer, payload.clone());

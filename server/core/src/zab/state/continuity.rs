@@ -1,8 +1,8 @@
 //! Decides whether a replica may keep its client connections open across an election.
 //!
 //! That is safe if the log shows everything that happens to their sessions meanwhile. So every
-//! leader in that time must log each *session move*, a client's reconnection, which versions up to
-//! 0.3 do not. A leader that does announces it before UPTODATE, along with its *predecessor*: its
+//! leader in that time must log each *session move*, a client's reconnection, which one with
+//! `quorum.holdClients=0` does not. A leader that does says so before UPTODATE, with its *predecessor*: its
 //! `currentEpoch` before the election. A replica that last served in that epoch has missed no
 //! leader: one established in between would have left its epoch with a voter of the new quorum, and
 //! none of these is ahead of the new leader.
@@ -13,7 +13,6 @@ use super::ZabState;
 use crate::zab::event::PeerConnectionId;
 use crate::zab::leader::Leader;
 use crate::zab::packet::Packet;
-use crate::zab::sessions::NO_SESSION;
 use crate::zab::{Role, Zab};
 
 /// Tracks whether client connections can survive from one leader to the next.
@@ -92,18 +91,14 @@ impl Leader {
         }
     }
 
-    /// Tells a learner that this leader logs session moves, and its previous epoch. The packet is a
-    /// REVALIDATE for session 0, which older versions ignore.
+    /// Tells a learner that this leader logs session moves, and its previous epoch.
     pub(in crate::zab) fn announce_predecessor(
         &self,
         state: &mut ZabState,
         connection: PeerConnectionId,
     ) {
         if state.continuity.is_enabled {
-            let timeout_ms = self.predecessor.0.cast_signed();
-            let valid = Some(true);
-            state
-                .send(connection, Packet::Revalidate { session_id: NO_SESSION, timeout_ms, valid });
+            state.send(connection, Packet::LogsMoves { predecessor: self.predecessor });
         }
     }
 

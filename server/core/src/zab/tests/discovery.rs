@@ -253,7 +253,10 @@ fn second_connection_of_a_learner_replaces_the_first() {
     let effects = replica.packet(77, Packet::FollowerInfo(learner_info(1)));
     assert!(matches!(effects[0], Effect::Disconnect(PeerConnectionId(1))), "{effects:?}");
     assert_eq!(sent(&effects, 77), [Packet::LeaderInfo { epoch: Epoch(2), counts: true }]);
-    assert!(replica.packet(1, Packet::Sync { token: 1 }).is_empty(), "closed connection");
+    assert!(
+        replica.packet(1, Packet::Sync { token: SyncToken::Serial(1) }).is_empty(),
+        "closed connection"
+    );
 }
 
 #[test]

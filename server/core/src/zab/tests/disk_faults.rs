@@ -113,7 +113,7 @@ const STALL_MS: u64 = 10_001;
 /// Lets time pass while the follower on connection 1 answers.
 fn pass_with_follower(leader: &mut Replica, milliseconds: u64) -> Vec<Effect> {
     leader.now += milliseconds;
-    leader.packet(1, Packet::Ping { sequence: 1, touched: Vec::new() });
+    leader.packet(1, Packet::Ping { sequence: 1, peer_timeout_ms: None, touched: Vec::new() });
     leader.pass(0)
 }
 

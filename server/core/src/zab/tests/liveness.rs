@@ -19,7 +19,10 @@ fn a_leader_pings_twice_per_tick() {
         let deadline = leader.zab.deadline().unwrap();
         let effects = leader.pass(deadline - leader.now);
         count += pings(&effects, 1);
-        leader.packet(1, Packet::Ping { sequence: count as u64, touched: Vec::new() });
+        leader.packet(
+            1,
+            Packet::Ping { sequence: count as u64, peer_timeout_ms: None, touched: Vec::new() },
+        );
     }
     assert_eq!(count, 4);
     assert!(leader.now <= 1_000 + 2 * TICK_MS);
@@ -53,7 +56,8 @@ fn a_follower_that_acknowledges_no_proposals_is_disconnected() {
     for sequence in 1..=12 {
         leader.pass(TICK_MS / 2);
         for id in [1, 2] {
-            leader.packet(id, Packet::Ping { sequence, touched: Vec::new() });
+            leader
+                .packet(id, Packet::Ping { sequence, peer_timeout_ms: None, touched: Vec::new() });
         }
     }
     assert!(leader.zab.is_serving());
@@ -69,7 +73,7 @@ fn a_lagging_follower_stays_while_the_quorum_needs_it() {
     leader.step(Event::Disconnected(PeerConnectionId(1)));
     for sequence in 1..=12 {
         assert_eq!(looked(&leader.pass(TICK_MS / 2)), None);
-        leader.packet(2, Packet::Ping { sequence, touched: Vec::new() });
+        leader.packet(2, Packet::Ping { sequence, peer_timeout_ms: None, touched: Vec::new() });
     }
     leader.step_and_sync(Event::Propose(vec![entry(2, 2)]));
     let effects = leader.packet(2, Packet::Ack(Ack::forged(zxid(2, 2))));
@@ -269,7 +273,7 @@ fn zookeeper_1366_item_33_a_clock_that_goes_back_has_no_effect() {
     let mut replica = Replica::serving_follower(1);
     let deadline = replica.zab.deadline();
     replica.now = 0;
-    replica.packet(9, Packet::Ping { sequence: 1, touched: Vec::new() });
+    replica.packet(9, Packet::Ping { sequence: 1, peer_timeout_ms: None, touched: Vec::new() });
     assert_eq!(replica.zab.deadline(), deadline);
     assert!(replica.zab.is_serving());
 }
@@ -280,9 +284,8 @@ fn with_peer_timeout(id: u32) -> Replica {
     replica
 }
 
-fn ping(sequence: u64, timeout_ms: Option<i32>) -> Packet {
-    let touched = timeout_ms.map(|timeout| (SessionId(0), timeout)).into_iter().collect();
-    Packet::Ping { sequence, touched }
+fn ping(sequence: u64, peer_timeout_ms: Option<u64>) -> Packet {
+    Packet::Ping { sequence, peer_timeout_ms, touched: Vec::new() }
 }
 
 /// Returns the time until a replica that hears nothing stops serving clients.
@@ -366,12 +369,11 @@ fn pair() -> [(Replica, ServerId, PeerConnectionId); 2] {
 #[test]
 fn heartbeats_replace_pings_for_at_most_init_limit() {
     for (mut replica, from, _) in pair() {
-        let heartbeat = Event::Notification { from, notification: Notification::heartbeat() };
+        let heartbeat = Event::Heartbeat(from);
         assert_eq!(borne_with(&mut replica, &heartbeat), 10 * TICK_MS + 400);
     }
     for (mut replica, ..) in pair() {
-        let of_another =
-            Event::Notification { from: server(2), notification: Notification::heartbeat() };
+        let of_another = Event::Heartbeat(server(2));
         assert_eq!(borne_with(&mut replica, &of_another), 1_200);
     }
 }
@@ -423,6 +425,6 @@ fn a_follower_reports_by_itself_while_pings_wait_after_proposals() {
     let effects = follower.packet(9, proposal(&[entry(2, 2)]));
     assert_eq!(
         sent(&effects, 9),
-        [Packet::Ping { sequence: 0, touched: vec![(SessionId(7), 4_000)] }]
+        [Packet::Ping { sequence: 0, peer_timeout_ms: None, touched: vec![(SessionId(7), 4_000)] }]
     );
 }

@@ -116,7 +116,7 @@ fn a_snapshot_is_sent_if_the_log_is_too_short() {
 }
 
 fn ping(sequence: u64) -> Packet {
-    Packet::Ping { sequence, touched: Vec::new() }
+    Packet::Ping { sequence, peer_timeout_ms: None, touched: Vec::new() }
 }
 
 /// Commits these transactions of 1 MB with follower 1. Returns the packets for learner 2.

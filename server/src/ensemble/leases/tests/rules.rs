@@ -13,7 +13,7 @@ const ELECTION: Route = Route::Election(ServerId(2));
 /// Member 2 has followed at 1,000.
 const LEADING: &[Step] = &[Accept(20), Lead, TURN];
 /// The report of 1,000 is on its way to member 2. It names no session.
-const FOLLOWING: &[Step] = &[Dial(20), Offer(20), Follow, Tick];
+const FOLLOWING: &[Step] = &[Dial(20), Follow, Tick];
 /// The answer to that report.
 const FIRST: Answer =
     Answer { route: QUORUM, epoch: EPOCH, report: 1_000, age: 0, has_ended: false };
@@ -144,16 +144,16 @@ const LEARNER: &[Rule] = &[
     Rule {
         text: "a new leader has confirmed nothing yet",
         start: &[],
-        script: &[Dial(20), Offer(20), Follow],
+        script: &[Dial(20), Follow],
         effects: "began, reports true; quorum Unconfirmed",
-        mutation: (1, &[]),
+        mutation: (1, &[Lead]),
     },
     Rule {
-        text: "leases are unlimited under a leader that answers no reports",
+        text: "what the former leader has confirmed does not count under the next",
         start: FOLLOWING,
-        script: &[Lose(20), Stop, Dial(30), Follow],
-        effects: "began, reports false; quorum Unlimited",
-        mutation: (0, &[]),
+        script: &[answer(1_000), Lose(20), Stop, Dial(30), Follow, Until(3_000)],
+        effects: "disconnect at 1300 after 300",
+        mutation: (4, &[]),
     },
     Rule {
         text: "a renewal counts from its report",
@@ -310,9 +310,9 @@ const DISCONNECTIONS: &[Rule] = &[
     Rule {
         text: "the first round trip may take a third of the timeout, whatever the uptime",
         start: &[],
-        script: &[Dial(20), Offer(20), Follow, Until(3_000)],
+        script: &[Dial(20), Follow, Until(3_000)],
         effects: "disconnect at 1300 after 300",
-        mutation: (2, &[At(0), Follow, At(1_000)]),
+        mutation: (1, &[At(0), Follow, At(1_000)]),
     },
     Rule {
         text: "an idle client that speaks again may wait for its renewal",
