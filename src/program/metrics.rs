@@ -81,13 +81,3 @@ impl Port {
         (failures >= ATTEMPTS_MAX).then_some(problem)
     }
 }
-
-/// Returns a warning if the metric `tree_bytes` exceeds the part of `max_tree_bytes` at which
-/// `docs/prometheus/alerts.yml` alerts.
-#[doc(hidden)]
-pub fn tree_warning(bytes: f64, bytes_max: f64) -> Option<String> {
-    let used = bytes / bytes_max;
-    (bytes_max > 0.0 && used > 0.8).then(|| {
-        format!("the tree has {:.0}% of maxTreeBytes: see 'znode ls --sizes'", 100.0 * used)
-    })
-}

@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use znodefs::OpCode;
 use znodefs::client::answer::{DISK_FULL, NOT_ALLOWED, NOT_SERVING};
-use znodefs::program::metrics::tree_warning;
 use znodefs::wire::membership::parse_members;
 
 use crate::config::words::Word;
@@ -189,6 +188,15 @@ fn with_one_colon(line: &str) -> String {
         Some((key, value)) => format!("{key}:{}\n", value.replace(": ", "; ").replace(':', ".")),
         None => format!("{line}\n"),
     }
+}
+
+/// Returns a warning if the metric `tree_bytes` exceeds the part of `max_tree_bytes` at which
+/// `docs/prometheus/alerts.yml` alerts.
+fn tree_warning(bytes: f64, bytes_max: f64) -> Option<String> {
+    let used = bytes / bytes_max;
+    (bytes_max > 0.0 && used > 0.8).then(|| {
+        format!("the tree has {:.0}% of maxTreeBytes: see 'znode ls --sizes'", 100.0 * used)
+    })
 }
 
 /// Returns a line for each part that needs attention.

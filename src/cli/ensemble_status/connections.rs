@@ -38,7 +38,7 @@ pub enum ListError {
          --credentials FILE)"
     )]
     NotPermitted,
-    #[error("it is Apache ZooKeeper, or znoded before 0.9")]
+    #[error("it is Apache ZooKeeper")]
     Unsupported,
     #[error("{0}")]
     Failed(String),

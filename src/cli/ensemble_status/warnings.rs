@@ -1,8 +1,6 @@
 //! The warnings that `status`, `top` and the console show. Together with the servers that do not
 //! serve, they cover each alert about replicas in `docs/prometheus/alerts.yml`. No I/O.
 
-use znodefs::program::metrics::tree_warning;
-
 use super::{EnsembleStatus, ServerStatus};
 
 /// The lines of `srvr` in which `znoded` warns.
@@ -12,7 +10,7 @@ impl EnsembleStatus {
     /// Returns what needs attention on one of the servers, if that is serving.
     pub fn warning(&self, server: &ServerStatus) -> Option<String> {
         let reported = PARTS.iter().filter_map(|part| server.values.get(*part).cloned());
-        let derived = [unreported_tree(server), read_only(server), self.long_lag(server)];
+        let derived = [read_only(server), self.long_lag(server)];
         let all: Vec<_> = reported.chain(derived.into_iter().flatten()).collect();
         (!all.is_empty()).then(|| all.join("; "))
     }
@@ -50,15 +48,6 @@ impl EnsembleStatus {
     }
 }
 
-/// Replicas before 0.9 only have the metrics.
-fn unreported_tree(server: &ServerStatus) -> Option<String> {
-    if server.values.contains_key("Tree") {
-        return None;
-    }
-    let number = |key| server.get(key).parse().ok();
-    tree_warning(number("zk_tree_bytes")?, number("zk_max_tree_bytes")?)
-}
-
 fn read_only(server: &ServerStatus) -> Option<String> {
     let reason = server.values.get("zk_waiting").map_or("it is in no quorum", String::as_str);
     (server.role() == "read-only").then(|| format!("serves only reads: {reason}"))
@@ -78,14 +67,10 @@ mod tests {
     fn warnings_are_derived_from_the_metrics() {
         let servers = [("a:1".into(), server("Zxid=0x9 zk_zxid_minute_ago=0x5"))].into();
         let ensemble = EnsembleStatus { servers, ..EnsembleStatus::default() };
-        let full = "the tree has 81% of maxTreeBytes: see 'znode ls --sizes'";
         for (values, warning) in [
             ("Zxid=0x5", None),
             ("Zxid=0x4", Some("lags by more than a minute")),
-            ("zk_tree_bytes=81 zk_max_tree_bytes=0", None),
-            ("zk_tree_bytes=80 zk_max_tree_bytes=100", None),
-            ("zk_tree_bytes=81 zk_max_tree_bytes=100", Some(full)),
-            ("zk_tree_bytes=81 zk_max_tree_bytes=100 Tree=once", Some("once")),
+            ("Tree=full", Some("full")),
             ("Mode=read-only zk_waiting=why", Some("serves only reads: why")),
         ] {
             assert_eq!(ensemble.warning(&server(values)).as_deref(), warning, "{values}");

@@ -136,8 +136,5 @@ fn a_replica_of_the_last_release_is_no_warning_and_keeps_the_asking_connection()
 
     let old = production.secure_address(3);
     assert_eq!(admin.sh(&format!("znode -s {old} lock /a znode locks /a | wc -l")).output(), "2\n");
-    if release.version() < [0, 9] {
-        admin.sh(CLIENTS).ends_saying(1, &[&old, "before 0.9", "4lw.commands.whitelist"]);
-    }
     assert!(!production.ensemble.log_text(3).contains("operation not available"));
 }

@@ -190,8 +190,8 @@ impl JoinCommand {
         }
         for Service { unit, needs_quorum, .. } in services {
             if *needs_quorum && is_replica && !serves(installation, given).await {
-                // The other replicas may not have joined yet. A copy of the unit from before 0.5
-                // lacks `-o early`, and repeats its start until they have.
+                // The other replicas may not have joined yet. A unit without `-o early`
+                // repeats its start until they have.
                 systemctl(&["enable", "--quiet", "--now", "--no-block", unit])?;
                 say(format!("{unit} connects as soon as the ensemble serves"))?;
             } else {

@@ -112,7 +112,7 @@ async fn open_session(connector: &Connector<'_>, address: &str) -> Result<Client
 }
 
 impl Replica {
-    /// Returns whether it enforces rules and revoked names, as `znoded` after 0.3 does with roles.
+    /// Returns whether it enforces rules and revoked names, as `znoded` does with roles.
     pub async fn knows_rules(&self) -> Result<bool, Failure> {
         let known = self.client.who_am_i().await.map_err(|error| self.failure(&error))?;
         Ok(known
@@ -123,9 +123,9 @@ impl Replica {
     /// Explains the failure of a request that only `znoded` has.
     pub fn failure(&self, error: &Error) -> Failure {
         Failure::failed(match error.code() {
-            Some(ErrorCode::Unimplemented) => format!(
-                "{self} does not support this command: it is Apache ZooKeeper, or znoded 0.1.0"
-            ),
+            Some(ErrorCode::Unimplemented) => {
+                format!("{self} does not support this command: it is Apache ZooKeeper")
+            }
             Some(ErrorCode::NoAuth) => format!(
                 "{self}: not permitted (authenticate as superuser: with an administrator's \
                  certificate, or with --credentials FILE if the servers have \

@@ -67,20 +67,12 @@ pub async fn revoke(
     given: &Given,
     name: &HostName,
 ) -> Result<(), Failure> {
-    let is_listed = directory.roster.named(name).is_ok();
     let acted_as = directory.roster.administrator()?.identity.name.clone();
     // Another administrator must revoke this one.
     directory.roster.revoke(name, machine::now());
-    let failed = |reason: &str| Failure::failed(format!("cannot revoke {name}: {reason}"));
-    let outdated =
-        publish(directory, given, Some(name)).await.map_err(|failure| failed(failure.message()))?;
-    match outdated {
-        Some(member) if is_listed => print_message(&format!(
-            "warning: until it is upgraded, {member} bars only the keys that this directory lists"
-        )),
-        Some(member) => return Err(failed(&format!("{member} cannot bar a name (upgrade it)"))),
-        None => {}
-    }
+    let failed =
+        |failure: Failure| Failure::failed(format!("cannot revoke {name}: {}", failure.message()));
+    publish(directory, given, Some(name)).await.map_err(failed)?;
     if acted_as == *name {
         let next = &directory.roster.administrator()?.identity.name;
         print_message(&format!("the directory now acts as {next}"));
@@ -89,31 +81,28 @@ pub async fn revoke(
 }
 
 /// Sends the revocations to the ensemble, and only then saves the host list, so that it never shows
-/// a host as revoked that still has access. Returns a reachable member that is too old to revoke by
-/// host name, if any.
+/// a host as revoked that still has access.
 async fn publish(
     directory: &mut Directory,
     given: &Given,
     name: Option<&HostName>,
-) -> Result<Option<String>, Failure> {
+) -> Result<(), Failure> {
     let settings = given.only(&directory.save_client_config()?)?;
     let send = async |client: &Client| send(client, &mut directory.roster, name).await;
     settings.connector().with_root_session(send).await?;
     directory.save()?;
     let servers = without_chroot(settings.connector().servers);
     let confirm = async |replicas: &Replicas| {
-        let mut outdated = None;
         for replica in replicas.serving.values() {
             // A member that is down gets the revocations before it serves again.
             let _ = replica.client.sync("/").await;
-            if replica.knows_rules().await.is_ok_and(|knows| !knows) {
-                outdated = Some(replica.to_string());
-            }
         }
-        Ok(outdated)
+        Ok(())
     };
     let connector = Connector { servers: &servers, ..settings.connector() };
-    Ok(Replicas::with(&connector, confirm).await.unwrap_or_default())
+    // The revocations are committed, whether or not each member confirms them.
+    let _ = Replicas::with(&connector, confirm).await;
+    Ok(())
 }
 
 async fn send(
