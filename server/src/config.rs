@@ -151,6 +151,9 @@ pub struct ServerConfig {
     pub container_never_used_ms_max: i64,
     /// Whether the leader of an ensemble accepts clients (`leaderServes`).
     pub leader_serves: bool,
+    /// Milliseconds that clients wait for a new leader (`quorum.holdClients`); 0 disconnects them
+    /// at once.
+    pub hold_clients_ms: u64,
     /// Whether the admin server serves backups (`admin.snapshot.enabled`).
     pub admin_backups: bool,
 }
@@ -298,6 +301,7 @@ impl ServerConfig {
             container_check_interval: Duration::from_secs(60),
             container_never_used_ms_max: 0,
             leader_serves: true,
+            hold_clients_ms: 2_000,
             admin_backups: true,
         }
     }

@@ -31,5 +31,4 @@ mod tools;
 
 pub use config::ServerConfig;
 pub use error::StartError;
-pub use monitoring::admin::serve_metrics;
 pub use server::Server;

@@ -100,7 +100,6 @@ pub fn start(options: &LogOptions<'_>) -> io::Result<LogEnd> {
     let queue = LogQueue::start(sink, LOG)?;
     let given = std::env::var("RUST_LOG").ok().filter(|text| !text.is_empty());
     let filter: Option<Targets> = given.and_then(|text| text.parse().ok());
-    let filter = filter.map(with_client_crate);
     let filter = filter.or_else(|| options.filter.parse().ok()).unwrap_or_default();
     let builder = tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)
@@ -119,19 +118,6 @@ pub fn start(options: &LogOptions<'_>) -> io::Result<LogEnd> {
     }
     log_panics(Arc::clone(&queue));
     Ok(LogEnd(queue))
-}
-
-/// Applies the level of a module that `znodefs` re-exports to its name in `znodefs_client`.
-fn with_client_crate(filter: Targets) -> Targets {
-    let in_client = |(module, level): (&str, LevelFilter)| {
-        let inner = module.strip_prefix("znodefs::")?;
-        let name = match inner.strip_prefix("client") {
-            Some(rest) => format!("znodefs_client{rest}"),
-            None => format!("znodefs_client::{inner}"),
-        };
-        Some((name, level))
-    };
-    filter.clone().with_targets(filter.iter().filter_map(in_client))
 }
 
 /// Another file with lines, such as an audit log. Like the log, it never blocks; lines that cannot
@@ -257,15 +243,6 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
-
-    #[test]
-    fn a_filter_may_name_the_client_as_a_module_of_znodefs() {
-        let filter = "warn,znodefs::client::session=debug,znodefs::tls=debug".parse().unwrap();
-        let filter = with_client_crate(filter);
-        assert!(filter.would_enable("znodefs_client::session::packet", &Level::DEBUG));
-        assert!(filter.would_enable("znodefs_client::tls", &Level::DEBUG));
-        assert!(!filter.would_enable("znodefs_client::connection", &Level::DEBUG));
-    }
 
     #[derive(Clone, Default)]
     struct Lines(Arc<Mutex<Vec<u8>>>);

@@ -280,6 +280,7 @@ impl Server {
             put_reply(&txn, &applied, &mut out).err()
         } else {
             answer(
+                &Default::default(),
                 &self.tree,
                 Reader { session_id, identities, room: usize::MAX },
                 request,

@@ -176,7 +176,8 @@ impl TestReplica {
     ) -> Result<Response, ErrorCode> {
         let reader = read_request::Reader { session_id, identities, room: usize::MAX };
         let mut out = BytesMut::new();
-        let outcome = read_request::answer(&self.tree, reader, request, &mut out);
+        let outcome =
+            read_request::answer(&Default::default(), &self.tree, reader, request, &mut out);
         if let Some(error) = outcome.error {
             assert!(out.is_empty());
             return Err(error);

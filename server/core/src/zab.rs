@@ -259,12 +259,7 @@ impl Zab {
         reasons.find(|(closed, _)| *closed == connection).map(|(_, reason)| *reason)
     }
 
-    /// Returns the zxid after which learners that are catching up still need the log.
-    pub fn log_needed_after(&self) -> Option<Zxid> {
-        self.catching_up_from().first().copied()
-    }
-
-    /// Like [`log_needed_after`](Self::log_needed_after), for each such learner, in ascending order.
+    /// Returns the zxids after which learners that are catching up need the log, in ascending order.
     pub fn catching_up_from(&self) -> Vec<Zxid> {
         let Role::Leading(leader) = &self.role else { return Vec::new() };
         let catching_up = leader.learners.values().filter(|one| !one.phase.is_forwarding());

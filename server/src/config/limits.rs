@@ -21,9 +21,6 @@ pub struct LimitSettings {
     pub connections: Rate,
     /// Backups by the admin server (`admin.rateLimiterIntervalInMS`).
     pub backups: Rate,
-    /// Milliseconds that clients wait for a new leader (`quorum.holdClients`); 0 disconnects them
-    /// at once.
-    pub hold_ms: u64,
     /// The limits of one `multiRead` (`multiRead.*`).
     pub multi_read: MultiReadLimits,
 }
@@ -50,7 +47,6 @@ impl Default for LimitSettings {
             tls_handshakes: 0,
             connections: Rate { tokens: 0, fill_count: 1, fill_ms: 1 },
             backups: Rate { tokens: 1, fill_count: 1, fill_ms: 0 },
-            hold_ms: 2_000,
             multi_read: MultiReadLimits::default(),
         }
     }

@@ -124,7 +124,7 @@ pub(super) struct DriverParts {
 
 impl Driver {
     pub(super) fn new(mut parts: DriverParts) -> Driver {
-        if parts.shared.config.is_member() && parts.shared.config.limits.hold_ms > 0 {
+        if parts.shared.config.is_member() && parts.shared.config.hold_clients_ms > 0 {
             parts.zab.enable_keeping_clients();
         }
         let timeout_min_ms = parts.shared.config.session_timeout_min.as_millis() as u64;
@@ -205,7 +205,7 @@ impl Driver {
             self.step(zab::Event::Tick)?;
         }
         let election_ms = ELECTION_SYNCS * self.zab.disk_silence_ms(self.running.now_ms());
-        if !self.zab.is_serving() && election_ms > self.shared.config.limits.hold_ms {
+        if !self.zab.is_serving() && election_ms > self.shared.config.hold_clients_ms {
             self.replica.disconnect_held_clients("the disk is too slow for quorum.holdClients");
         }
 

@@ -74,14 +74,6 @@ pub(crate) fn start(
     }))
 }
 
-/// Answers `/metrics` for another program, until the task is aborted.
-pub fn serve_metrics(
-    address: SocketAddr,
-    metrics: impl Fn() -> String + Clone + Send + Sync + 'static,
-) -> io::Result<JoinHandle<()>> {
-    metrics::serve(address, metrics)
-}
-
 impl Admin {
     async fn answer(
         &self,

@@ -66,7 +66,7 @@ impl Replica {
     /// Like [`stop_serving`](Self::stop_serving), but holds the connections that can continue under
     /// the next leader. The caller closes the others.
     pub(crate) fn pause_serving(&mut self, last_contact_ms: u64, effects: &mut Effects) {
-        let limit_ms = self.now.monotonic_ms + self.config.limits.hold_ms;
+        let limit_ms = self.now.monotonic_ms + self.config.hold_clients_ms;
         for connection in self.by_session.values() {
             let mut outbox = connection.outbox();
             if outbox.phase != Phase::Established

@@ -272,7 +272,7 @@ pub(crate) fn answer(
             let mut watch = None;
             let mut deletions = std::mem::take(&mut outbox.deletions);
             let replied = outbox.try_reply(request.xid, zxid, |out| {
-                let mut outcome = read_request::answer_within(limits, tree, reader, read, out);
+                let mut outcome = read_request::answer(limits, tree, reader, read, out);
                 deletions.hide_recreated(read, &mut outcome);
                 watch = outcome.watch;
                 match outcome.needs_room {

@@ -53,25 +53,9 @@ impl Transport {
         &self.tcp
     }
 
-    /// Returns the socket for writes of other threads; `None` with TLS.
-    pub fn shared_plain(&self) -> Option<Arc<TcpStream>> {
-        self.tls.is_none().then(|| Arc::clone(&self.tcp))
-    }
-
     /// Returns the socket, for another thread that looks at its state.
     pub fn shared_tcp(&self) -> Arc<TcpStream> {
         Arc::clone(&self.tcp)
-    }
-
-    /// Returns the socket of a connection without TLS that no other thread shares.
-    ///
-    /// # Errors
-    /// Returns other connections unchanged.
-    pub fn into_plain(self) -> Result<TcpStream, Transport> {
-        match self.tls {
-            None => Arc::try_unwrap(self.tcp).map_err(|tcp| Transport { tcp, tls: None }),
-            Some(_) => Err(self),
-        }
     }
 
     /// Lets the current runtime wait for the socket, instead of the one that has opened it.

@@ -384,7 +384,7 @@ impl Ensemble {
             let identities = &privacy::identities(session);
             let reader = Reader { session_id: session, identities, room: usize::MAX };
             let mut out = BytesMut::new();
-            let outcome = answer(tree, reader, &request, &mut out);
+            let outcome = answer(&Default::default(), tree, reader, &request, &mut out);
             outcome.watch.into_iter().for_each(|watch| watches.add(number, watch));
             let mut result = match outcome.error {
                 None => Ok(decode(op_code, out.freeze())),

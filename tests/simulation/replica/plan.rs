@@ -356,7 +356,7 @@ impl Plan {
         config.sync_limit = self.sync_limit;
         let has_peer_timeout = self.peer_timeout_nodes >> node & 1 == 1;
         config.peer_timeout = has_peer_timeout.then(|| Duration::from_millis(self.peer_timeout_ms));
-        config.limits.hold_ms = self.hold_ms * (self.holding_nodes >> node & 1);
+        config.hold_clients_ms = self.hold_ms * (self.holding_nodes >> node & 1);
         config.session_timeout_min = tick * 2;
         config.session_timeout_max = tick * 20;
         config.snapshot_txns = self.snapshot_txns;

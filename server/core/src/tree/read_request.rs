@@ -67,16 +67,6 @@ impl Reader<'_> {
 /// Answers a read, a `ping`, or a `sync` that has already completed. Other requests fail with
 /// [`ErrorCode::Unimplemented`].
 pub fn answer<'r>(
-    tree: &DataTree,
-    reader: Reader<'_>,
-    request: &Request<'r>,
-    out: &mut BytesMut,
-) -> ReadOutcome<'r> {
-    answer_within(&MultiReadLimits::default(), tree, reader, request, out)
-}
-
-/// Like [`answer`], with the configured limits.
-pub fn answer_within<'r>(
     limits: &MultiReadLimits,
     tree: &DataTree,
     reader: Reader<'_>,

@@ -137,7 +137,7 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
     number(
         "quorum.holdClients",
         (0, i32::MAX as i64),
-        |d, time| d.config.limits.hold_ms = time as u64,
+        |d, time| d.config.hold_clients_ms = time as u64,
         "Milliseconds for which a member without a leader keeps its clients, at most a third of their session timeout. 0 disconnects them at once, as ZooKeeper does. Default: 2000",
     ),
     text(

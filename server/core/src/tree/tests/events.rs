@@ -155,6 +155,7 @@ fn only_exists_sets_a_watch_on_a_missing_znode() {
     ];
     for (request, expected) in requests {
         let outcome = crate::tree::read_request::answer(
+            &Default::default(),
             &replica.tree,
             reader,
             &request,

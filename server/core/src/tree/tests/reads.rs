@@ -115,10 +115,10 @@ fn a_failed_read_does_not_change_the_buffer() {
     let mut out = BytesMut::from(&b"before"[..]);
     let reader = Reader { session_id: SESSION, identities: &[], room: usize::MAX };
     let request = Request::GetData { path: "/none", watch: true };
-    let outcome = answer(&replica.tree, reader, &request, &mut out);
+    let outcome = answer(&Default::default(), &replica.tree, reader, &request, &mut out);
     assert_eq!((outcome.error, outcome.watch), (Some(ErrorCode::NoNode), None));
     assert_eq!(&out[..], b"before");
     let write = delete("/none");
-    let outcome = answer(&replica.tree, reader, &write, &mut out);
+    let outcome = answer(&Default::default(), &replica.tree, reader, &write, &mut out);
     assert_eq!(outcome.error, Some(ErrorCode::Unimplemented));
 }

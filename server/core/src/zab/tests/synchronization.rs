@@ -110,9 +110,9 @@ fn a_snapshot_is_sent_if_the_log_is_too_short() {
         "{effects:?}"
     );
     assert_eq!(sent(&effects, 1), [ping(1)]);
-    assert_eq!(leader.zab.log_needed_after(), Some(zxid(1, 3)));
+    assert_eq!(leader.zab.catching_up_from(), [zxid(1, 3)]);
     assert_eq!(sent(&leader.packet(1, ping(1)), 1), [Packet::NewLeader { epoch: Epoch(2) }]);
-    assert_eq!(leader.zab.log_needed_after(), None);
+    assert_eq!(leader.zab.catching_up_from(), []);
 }
 
 fn ping(sequence: u64) -> Packet {
