@@ -180,22 +180,17 @@ impl SessionHandler<Completion> for DeliveryHandler {
                 let zxid = event.zxid.unwrap_or_default();
                 status.last_event_zxid.fetch_max(zxid.0, Ordering::Relaxed);
             }
-        }
-        self.shared.notify_recipes(delivery);
-        self.sink.deliver(delivery);
-    }
-
-    fn note_filter(&mut self, news: FilterNews<'_>) {
-        let status = &self.shared.status;
-        match news {
-            FilterNews::IsFiltered(is_filtered) => {
+            Delivery::Filter(FilterNews::IsFiltered(is_filtered)) => {
                 status.is_filtered.store(is_filtered, Ordering::Relaxed);
                 status.has_overflowed.fetch_and(!is_filtered, Ordering::Relaxed);
             }
-            FilterNews::Overflowed => status.has_overflowed.store(true, Ordering::Relaxed),
-            FilterNews::Detail(_) | FilterNews::Progress(_) => {}
+            Delivery::Filter(FilterNews::Overflowed) => {
+                status.has_overflowed.store(true, Ordering::Relaxed);
+            }
+            Delivery::Filter(FilterNews::Detail(_) | FilterNews::Progress(_)) => {}
         }
-        self.sink.note_filter(news);
+        self.shared.notify_recipes(delivery);
+        self.sink.deliver(delivery);
     }
 
     fn complete(&mut self, completion: Completion, result: Result<Reply, Error>) {

@@ -16,10 +16,6 @@ use crate::zxid::Zxid;
 pub trait Sink: Send + 'static {
     /// Handles one delivery.
     fn deliver(&mut self, delivery: Delivery<'_>);
-
-    /// Handles what only a [filtered watch](super::Client::filter_watch) tells.
-    #[doc(hidden)]
-    fn note_filter(&mut self, _news: FilterNews<'_>) {}
 }
 
 /// An item of the stream that concerns a [filtered watch](super::Client::filter_watch).
@@ -45,6 +41,7 @@ impl<F: FnMut(Delivery<'_>) + Send + 'static> Sink for F {
 
 /// One item of the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Delivery<'a> {
     /// A server answered a request. Requests that fail without a reply are not delivered; the
     /// [`State`](Delivery::State) shows the reason.
@@ -65,6 +62,9 @@ pub enum Delivery<'a> {
     OutsideEvent(&'a WatchedEvent),
     /// The session's state changed.
     State(SessionState),
+    /// What only the users of a [filtered watch](super::Client::filter_watch) need.
+    #[doc(hidden)]
+    Filter(FilterNews<'a>),
 }
 
 /// The state of a client's session.

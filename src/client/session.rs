@@ -52,8 +52,6 @@ pub(super) trait SessionHandler<T> {
     fn note_password(&mut self, _password: Option<Bytes>) {}
     /// Passes the next item of the ordered stream to the sink.
     fn deliver(&mut self, delivery: Delivery<'_>);
-    /// Passes an item that concerns a filtered watch to the sink.
-    fn note_filter(&mut self, _news: FilterNews<'_>) {}
     /// Returns the result of a request to its caller.
     fn complete(&mut self, completion: T, result: Result<Reply, Error>);
 }
@@ -578,7 +576,7 @@ impl<T> ClientSession<T> {
         if was_attached {
             self.disconnected_since = now;
             if self.watches.filter.is_some() {
-                handler.note_filter(FilterNews::IsFiltered(true));
+                handler.deliver(Delivery::Filter(FilterNews::IsFiltered(true)));
             }
             if !was_suspended {
                 handler.deliver(Delivery::State(SessionState::Suspended));

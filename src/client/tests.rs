@@ -50,6 +50,7 @@ fn recorder() -> (impl Sink, mpsc::Receiver<String>) {
                 format!("outside {:?} {}", event.event_type, event.path)
             }
             Delivery::State(state) => format!("{state:?}"),
+            Delivery::Filter(_) => return,
         };
         let _ = lines.send(line);
     };

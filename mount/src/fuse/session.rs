@@ -54,7 +54,7 @@ impl RootEvents {
                 self.events.session_ended();
             }
             Delivery::State(SessionState::Closed) => self.events.session_ended(),
-            Delivery::State(_) | Delivery::Reply { .. } => {}
+            _ => {}
         }
     }
 }
@@ -208,6 +208,9 @@ impl EventPosition {
 impl EventStream {
     /// Handles everything that the client receives.
     pub fn deliver(&self, delivery: Delivery<'_>) {
+        if let Delivery::Filter(news) = delivery {
+            return self.note_filter(news);
+        }
         let Some(filesystem) = self.filesystem() else { return };
         match (self.stale.get(), delivery) {
             (Some(stale), Delivery::State(_)) => track_staleness(&filesystem, stale),
@@ -251,8 +254,6 @@ impl EventStream {
                 };
                 ViewInput::Answered { request_id, zxid: succeeded.then_some(zxid) }
             }
-            // Events outside the mount's root are not shown.
-            Delivery::OutsideEvent(_) => return,
             Delivery::State(state) => {
                 filesystem.locks.review_all();
                 if state == SessionState::Connected {
@@ -260,12 +261,14 @@ impl EventStream {
                 }
                 ViewInput::Session { state, answered }
             }
+            // Events outside the mount's root are not shown.
+            _ => return,
         };
         filesystem.cache.lock().step(input);
     }
 
     /// Handles what the client learns from a filtered watch.
-    pub fn note_filter(&self, news: FilterNews<'_>) {
+    fn note_filter(&self, news: FilterNews<'_>) {
         self.servers.lock().learn(&news);
         let Some(filesystem) = self.filesystem() else { return };
         match news {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use znodefs::client::{
-    Client, ClientOptions, ConnectString, Delivery, Error, FilterNews, Operations, SessionState,
-    SessionTicket, Sink,
+    Client, ClientOptions, ConnectString, Delivery, Error, Operations, SessionState, SessionTicket,
+    Sink,
 };
 use znodefs::wire::AddWatchMode;
 use znodefs::{Credential, ErrorCode};
@@ -42,10 +42,6 @@ impl Sink for MountSink {
     fn deliver(&mut self, delivery: Delivery<'_>) {
         self.outside.take(delivery);
         self.events.deliver(delivery);
-    }
-
-    fn note_filter(&mut self, news: FilterNews<'_>) {
-        self.events.note_filter(news);
     }
 }
 

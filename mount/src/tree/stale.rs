@@ -120,7 +120,7 @@ impl Stale {
             Delivery::Reply { request_id, result, .. } => {
                 self.change(|state| state.known.answered(request_id, result));
             }
-            Delivery::OutsideEvent(_) | Delivery::State(_) => {}
+            _ => {}
         }
     }
 

@@ -64,6 +64,7 @@ fn start_client(
                 Input::Reply { request_id, zxid, result: result.cloned() }
             }
             Delivery::State(_) => Input::State,
+            _ => return,
         });
     };
     let ticket = SessionTicket::without_session(options.session_timeout);

@@ -61,7 +61,7 @@ impl Dispatcher {
                     hubs.events.session_ended();
                 }
             }
-            Delivery::State(_) | Delivery::Reply { .. } => {}
+            Delivery::State(_) | Delivery::Reply { .. } | Delivery::Filter(_) => {}
         }
         self.inboxes.deliver(delivery);
     }

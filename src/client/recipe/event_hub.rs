@@ -84,7 +84,10 @@ impl Sink for EventHub {
             Delivery::State(
                 SessionState::Expired | SessionState::AuthFailed | SessionState::Closed,
             ) => self.session_ended(),
-            Delivery::State(_) | Delivery::Reply { .. } | Delivery::OutsideEvent(_) => {}
+            Delivery::State(_)
+            | Delivery::Reply { .. }
+            | Delivery::OutsideEvent(_)
+            | Delivery::Filter(_) => {}
         }
     }
 }

@@ -57,11 +57,11 @@ impl<T> ClientSession<T> {
         match header.xid {
             xid::NOTIFICATION => self.handle_event(header, &mut decoder, handler),
             xid::PING => {
-                handler.note_filter(FilterNews::Progress(header.zxid));
+                handler.deliver(Delivery::Filter(FilterNews::Progress(header.zxid)));
                 Ok(())
             }
             xid::FILTER => {
-                handler.note_filter(FilterNews::IsFiltered(header.error == 0));
+                handler.deliver(Delivery::Filter(FilterNews::IsFiltered(header.error == 0)));
                 Ok(())
             }
             xid::AUTH => self.handle_auth_reply(header, handler),
@@ -82,8 +82,8 @@ impl<T> ClientSession<T> {
         let mut event = WatchedEvent::decode(header.zxid, decoder)
             .map_err(|error| format!("malformed event: {error}"))?;
         if self.watches.filter.is_some() && event.path == filter::PATH && event.zxid.is_none() {
-            handler.note_filter(FilterNews::Overflowed);
-            handler.note_filter(FilterNews::IsFiltered(false));
+            handler.deliver(Delivery::Filter(FilterNews::Overflowed));
+            handler.deliver(Delivery::Filter(FilterNews::IsFiltered(false)));
             return Ok(());
         }
         self.record_event_zxid(header.zxid);
@@ -93,7 +93,7 @@ impl<T> ClientSession<T> {
         if let Some(detail) = EventDetail::decode(decoder)
             && is_inside
         {
-            handler.note_filter(FilterNews::Detail(&detail));
+            handler.deliver(Delivery::Filter(FilterNews::Detail(&detail)));
         }
         handler.deliver(if is_inside {
             Delivery::Event(&event)
@@ -172,12 +172,12 @@ impl<T> ClientSession<T> {
             && let Some(path) = request.with_server_path(filter_request)
         {
             self.watches.filter = Some(path);
-            handler.note_filter(FilterNews::IsFiltered(result.is_ok()));
+            handler.deliver(Delivery::Filter(FilterNews::IsFiltered(result.is_ok())));
         } else if request.op_code == OpCode::CheckWatches
             && result.is_ok()
             && request.with_server_path(|path| filter::root_of(path).map(drop)).is_some()
         {
-            handler.note_filter(FilterNews::IsFiltered(true));
+            handler.deliver(Delivery::Filter(FilterNews::IsFiltered(true)));
         }
         let request_id = request.request_id;
         let op_code = request.op_code;

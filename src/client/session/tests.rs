@@ -40,6 +40,7 @@ impl SessionHandler<u32> for Recorder {
                 format!("outside {:?} {}", event.event_type, event.path)
             }
             Delivery::State(state) => format!("{state:?}"),
+            Delivery::Filter(_) => return,
         });
     }
 

@@ -15,6 +15,9 @@ struct Received(Arc<Mutex<(Vec<String>, Option<Description>)>>);
 
 impl Sink for Received {
     fn deliver(&mut self, delivery: Delivery<'_>) {
+        if let Delivery::Filter(FilterNews::Detail(detail)) = delivery {
+            self.0.lock().unwrap().1 = Some(detail.znode.clone());
+        }
         let (Delivery::Event(event) | Delivery::OutsideEvent(event)) = delivery else { return };
         let sign = match event.event_type {
             EventType::NodeCreated => '+',
@@ -24,12 +27,6 @@ impl Sink for Received {
             _ => '=',
         };
         self.0.lock().unwrap().0.push(format!("{sign}{}", event.path));
-    }
-
-    fn note_filter(&mut self, news: FilterNews<'_>) {
-        if let FilterNews::Detail(detail) = news {
-            self.0.lock().unwrap().1 = Some(detail.znode.clone());
-        }
     }
 }
 

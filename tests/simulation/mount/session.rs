@@ -320,7 +320,7 @@ impl Session {
         match packet {
             Packet::Unfiltered => {
                 self.line.lock().is_filtered = false;
-                self.stream().note_filter(FilterNews::IsFiltered(false));
+                self.stream().deliver(Delivery::Filter(FilterNews::IsFiltered(false)));
             }
             Packet::Event(event, detail) => {
                 {
@@ -329,7 +329,7 @@ impl Session {
                 }
                 self.waiters.event(&event);
                 if let Some(detail) = &detail {
-                    self.stream().note_filter(FilterNews::Detail(detail));
+                    self.stream().deliver(Delivery::Filter(FilterNews::Detail(detail)));
                 }
                 self.stream().deliver(Delivery::Event(&event));
             }

@@ -34,7 +34,7 @@ impl Recording {
                 self.events.push(event.clone());
             }
             Delivery::Event(_) | Delivery::State(_) => self.since = None,
-            Delivery::OutsideEvent(_) | Delivery::Reply { .. } => {}
+            _ => {}
         }
     }
 
@@ -132,19 +132,11 @@ impl Sink for Backlog {
         match (delayed.as_mut(), delivery) {
             (Some(delayed), Delivery::Event(event)) => delayed.push(Delayed::Event(event.clone())),
             (Some(delayed), Delivery::State(state)) => delayed.push(Delayed::State(state)),
-            (Some(_), _) => {}
-            (None, _) => self.events.deliver(delivery),
-        }
-    }
-
-    fn note_filter(&mut self, news: FilterNews<'_>) {
-        let mut delayed = self.delayed.lock();
-        match (delayed.as_mut(), news) {
-            (Some(delayed), FilterNews::Detail(detail)) => {
+            (Some(delayed), Delivery::Filter(FilterNews::Detail(detail))) => {
                 delayed.push(Delayed::Verdict(detail.is_rename))
             }
             (Some(_), _) => {}
-            (None, news) => self.events.note_filter(news),
+            (None, _) => self.events.deliver(delivery),
         }
     }
 }
@@ -182,7 +174,7 @@ impl Backlog {
                     if let Some(is_rename) = verdict.take() {
                         let mut detail = EventDetail::new(false, Description::Withheld);
                         detail.is_rename = is_rename;
-                        self.events.note_filter(FilterNews::Detail(&detail));
+                        self.events.deliver(Delivery::Filter(FilterNews::Detail(&detail)));
                     }
                     self.events.deliver(Delivery::Event(&event));
                 }

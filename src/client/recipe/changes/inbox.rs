@@ -132,7 +132,7 @@ impl Inbox {
                 self.has_reported_child = false;
                 Some(Input::Reply { request_id, zxid, result })
             }
-            Delivery::Reply { .. } | Delivery::OutsideEvent(_) => None,
+            Delivery::Reply { .. } | Delivery::OutsideEvent(_) | Delivery::Filter(_) => None,
         }
     }
 
