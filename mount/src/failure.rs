@@ -145,8 +145,6 @@ fn errno_of_error(error: &Error) -> Errno {
         Error::RequestTooLarge { .. } | Error::ReplyTooLarge { .. } => Errno::EFBIG,
         Error::InvalidPath(_) => Errno::EINVAL,
         Error::MissingChroot { .. } => Errno::ENOENT,
-        Error::UnexpectedReply { .. } | Error::InvalidConnectString { .. } | Error::Closed => {
-            Errno::EIO
-        }
+        _ => Errno::EIO,
     }
 }

@@ -4,10 +4,10 @@
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
-use znodefs::client::{Error, reason};
+use znodefs::client::{Error, FailureKind};
 use znodefs::connection::SettingError;
 use znodefs::subtree::has_role;
-use znodefs::tls::{ClientTls, errors};
+use znodefs::tls::ClientTls;
 use znodefs::{ErrorCode, OpCode};
 
 use super::output::{printable, shell_word};
@@ -52,15 +52,20 @@ impl Failure {
 
     /// Returns the failure to open a session.
     pub fn connecting(error: Error) -> Failure {
-        let has_fix = |text: &str| errors::is_about_tls(text) || reason::is_disk_full(text);
+        let has_fix = |kind: FailureKind| {
+            use FailureKind::{ClosedInHandshake, DiskFull, Tls};
+            kind.is_rejection() || matches!(kind, ClosedInHandshake | DiskFull | Tls)
+        };
         let hint = match &error {
             Error::NoServer { attempts, .. }
-                if attempts.iter().any(|(_, text)| reason::is_closed_without_advice(text)) =>
+                if attempts.iter().any(|(_, failure)| failure.kind() == FailureKind::Closed) =>
             {
                 " (the server may have reached maxClientCnxns, maxCnxns or maxSessionsPerAddress: \
                  see its log; or that address leads to no client port: check --servers)"
             }
-            Error::NoServer { attempts, .. } if attempts.iter().all(|(_, text)| has_fix(text)) => {
+            Error::NoServer { attempts, .. }
+                if attempts.iter().all(|(_, failure)| has_fix(failure.kind())) =>
+            {
                 ""
             }
             Error::NoServer { .. } => {

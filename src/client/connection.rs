@@ -26,13 +26,12 @@ use self::host_list::HostList;
 use self::lag_search::{Better, LagSearch};
 use super::client_request::RequestBatch;
 use super::delivery::{Delivery, FilterNews, SessionState, Sink};
-use super::error::{Error, reason};
+use super::error::{ConnectionFailure, Error, FailureKind};
 use super::four_letter_word::answer;
 use super::request_queue::{Completion, Reply};
-use super::session::{ClientSession, SessionConfig, SessionHandler, UNRELATED_TREE};
+use super::session::{ClientSession, SessionConfig, SessionHandler};
 use super::{ClientOptions, ClientState, ConnectString, SessionTicket, format_address};
-use crate::tls::errors::ConnectionFailure;
-use crate::tls::{ClientTls, REQUIRES_TLS, SocketReady, Transport, errors, is_tls_alert};
+use crate::tls::{ClientTls, SocketReady, Transport, is_tls_alert};
 use crate::zxid::SessionId;
 
 const READ_BUFFER_LENGTH: usize = 64 * 1024;
@@ -97,17 +96,17 @@ pub(super) fn start(
 
 /// Replaces the reasons of failed attempts at servers whose disks are full. The protocol lets them
 /// only close the connection, so this asks with `srvr`.
-async fn name_full_disks(attempts: &mut [(String, String)], tls: Option<&ClientTls>) {
+async fn name_full_disks(attempts: &mut [(String, ConnectionFailure)], tls: Option<&ClientTls>) {
     const LIMIT: Duration = Duration::from_secs(1);
-    let closed = attempts.iter_mut().filter(|(_, text)| reason::is_closed(text));
+    let closed = attempts.iter_mut().filter(|(_, failure)| failure.kind().is_closed());
     let asking = async {
-        for (address, text) in closed {
+        for (address, failure) in closed {
             let Ok(server) = address.parse::<ConnectString>() else { continue };
             let (host, port) = &server.servers[0];
             let answer =
                 crate::four_letter_word::four_letter_word((host, *port), "srvr", tls).await;
             if answer.is_ok_and(|answer| answer::has_full_disk(&answer)) {
-                *text = reason::DISK_FULL.into();
+                *failure = ConnectionFailure::DISK_FULL;
             }
         }
     };
@@ -253,22 +252,23 @@ impl ConnectionDriver {
 
     /// Handles a lost connection or a failed connection attempt.
     fn disconnected(&mut self, failure: &ConnectionFailure) {
-        let reason = &*failure.reason;
         let attempts = &self.shared.status.attempts;
         if self.established.is_none() && self.session.is_attached() {
             attempts.clear();
         }
-        if reason == UNRELATED_TREE && attempts.list().iter().all(|(_, known)| known != reason) {
-            tracing::error!(server = %self.name, "not connecting: {reason}");
+        if failure.kind() == FailureKind::UnrelatedTree
+            && attempts.list().iter().all(|(_, known)| known != failure)
+        {
+            tracing::error!(server = %self.name, "not connecting: {failure}");
         }
-        if [errors::REVOKED, errors::EXPIRED].contains(&reason) {
+        if matches!(failure.kind(), FailureKind::Revoked | FailureKind::Expired) {
             self.shared.status.is_barred.store(true, Ordering::Relaxed);
         }
         attempts.set_reason(&self.name, failure.clone());
         if self.session.final_error().is_none() {
-            tracing::debug!(server = %self.name, reason, "disconnected");
+            tracing::debug!(server = %self.name, reason = failure.to_string(), "disconnected");
         }
-        let reason = format!("{}: {reason}", self.name);
+        let reason = format!("{}: {failure}", self.name);
         self.session.connection_lost(&reason, self.now(), &mut self.handler);
     }
 
@@ -362,8 +362,8 @@ impl ConnectionDriver {
                 biased;
                 progress = stream.read_or_writable(&mut input, writes) => match progress {
                     Ok(SocketReady::Writable) => Ok(()),
-                    Ok(SocketReady::Read(0)) => Err(reason::CLOSED.into()),
-                    Ok(SocketReady::Read(_)) if is_tls_alert(&input, &stream) => Err(REQUIRES_TLS.into()),
+                    Ok(SocketReady::Read(0)) => Err(ConnectionFailure::CLOSED),
+                    Ok(SocketReady::Read(_)) if is_tls_alert(&input, &stream) => Err(ConnectionFailure::REQUIRES_TLS),
                     Ok(SocketReady::Read(_)) => {
                         self.session.receive(&mut input, self.start.elapsed(), &mut self.handler)
                     }
@@ -372,19 +372,20 @@ impl ConnectionDriver {
                 () = shared.request_queue.submitted() => Ok(()),
                 index = &mut quorum, if self.session.is_read_only() => {
                     dialer.hosts().prefer(index);
-                    return reason::SWITCHING_TO_QUORUM.into();
+                    return ConnectionFailure::SWITCHING_TO_QUORUM;
                 }
                 better = found(&mut self.search) => {
                     self.look_at_upload(&stream);
-                    self.move_to(better, dialer)
+                    self.move_to(better, dialer).map_err(ConnectionFailure::from)
                 }
                 () = &mut timer => {
                     self.look_at_upload(&stream);
-                    self.session.tick(self.start.elapsed(), &mut self.handler)
+                    let ticked = self.session.tick(self.start.elapsed(), &mut self.handler);
+                    ticked.map_err(ConnectionFailure::from)
                 }
             };
-            if let Err(reason) = result {
-                return reason.into();
+            if let Err(failure) = result {
+                return failure;
             }
         }
     }

@@ -1,16 +1,18 @@
 //! Errors of the client. [`ErrorCode`] has the texts of the errors that servers report.
 
-pub mod reason;
+mod failure;
 
 use std::time::Duration;
 
 use crate::path::PathError;
 use crate::wire::{ErrorCode, OpCode};
+pub use failure::{ConnectionFailure, FailureKind};
 
 /// The failure of a request or of the whole client. Paths are those that the caller gave; empty if
 /// the operation has none.
 #[allow(missing_docs)] // Most fields are named for what they are.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The server reported an error. The operation had no effect.
     #[error("{}: {code}", operation_at(*.operation, path))]
@@ -84,8 +86,8 @@ pub enum Error {
     )]
     NoServer {
         waited: Duration,
-        /// All servers tried, each with the reason of its last failure.
-        attempts: Vec<(String, String)>,
+        /// All servers tried, each with its last failure.
+        attempts: Vec<(String, ConnectionFailure)>,
     },
     /// The chroot does not exist, so no znode can be created below it.
     #[error(
@@ -132,7 +134,7 @@ fn operation_at(operation: OpCode, path: &str) -> String {
     if path.is_empty() { operation.name().into() } else { format!("{} {path}", operation.name()) }
 }
 
-fn format_attempts(attempts: &[(String, String)]) -> String {
+fn format_attempts(attempts: &[(String, ConnectionFailure)]) -> String {
     let attempts: Vec<_> =
         attempts.iter().map(|(address, reason)| format!("{address}: {reason}")).collect();
     attempts.join("; ")

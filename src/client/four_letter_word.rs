@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::net::TcpStream;
 
-use crate::tls::errors::HANDSHAKE_STALLED;
-use crate::tls::{ClientTls, REQUIRES_TLS, Transport, is_tls_alert};
+use crate::error::ConnectionFailure;
+use crate::tls::{ClientTls, Transport, is_tls_alert};
 
 /// The maximum length of an answer in bytes. `cons` takes about 200 for each client.
 const ANSWER_LENGTH_MAX: usize = 32 << 20;
@@ -37,7 +37,7 @@ pub async fn four_letter_word_within(
     let mut step = String::new();
     let answer = async {
         let stream = TcpStream::connect((host, port)).await?;
-        step = format!(": {HANDSHAKE_STALLED}");
+        step = format!(": {}", ConnectionFailure::HANDSHAKE_STALLED);
         let transport = open(stream, host, tls).await?;
         step.clear();
         exchange(transport, word).await
@@ -77,7 +77,7 @@ async fn exchange(mut transport: Transport, word: &str) -> io::Result<String> {
         }
     }
     if is_tls_alert(&answer, &transport) {
-        return Err(io::Error::other(REQUIRES_TLS));
+        return Err(io::Error::other(ConnectionFailure::REQUIRES_TLS));
     }
     String::from_utf8(answer.into()).map_err(|error| io::Error::other(error.utf8_error()))
 }

@@ -161,9 +161,7 @@ pub use connect_string::{ConnectString, PORT_DEFAULT, format_address};
 #[doc(hidden)]
 pub use delivery::FilterNews;
 pub use delivery::{Delivery, SessionState, Sink};
-pub use error::Error;
-#[doc(hidden)]
-pub use error::reason;
+pub use error::{ConnectionFailure, Error, FailureKind};
 #[doc(hidden)]
 pub use four_letter_word::answer;
 pub use four_letter_word::{four_letter_word, four_letter_word_within};
@@ -426,7 +424,7 @@ impl Client {
 
     /// Returns each server that the client has tried since it lost its connection, with the reason
     /// of the last failure. Empty while it is connected.
-    pub fn connection_failures(&self) -> Vec<(String, String)> {
+    pub fn connection_failures(&self) -> Vec<(String, ConnectionFailure)> {
         match self.state() {
             SessionState::Connected => Vec::new(),
             _ => self.shared.status.attempts.list(),

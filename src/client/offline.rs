@@ -52,7 +52,7 @@ impl OfflineConnection {
     /// Handles and removes the complete frames in `input`, which come from the server.
     pub fn receive(&mut self, input: &mut BytesMut, now: Duration) -> Result<(), String> {
         self.take_submitted(now);
-        self.session.receive(input, now, &mut self.handler)
+        self.session.receive(input, now, &mut self.handler).map_err(|failure| failure.to_string())
     }
 
     /// Handles expired deadlines and sends pings.

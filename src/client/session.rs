@@ -21,7 +21,7 @@ use self::sasl_login::SaslLogin;
 use self::watch_registry::{SetWatchesKind, WatchRegistry};
 use super::client_request::{ClientRequest, RequestBatch};
 use super::delivery::{Delivery, FilterNews, SessionState};
-use super::error::{Error, reason};
+use super::error::{ConnectionFailure, Error};
 use super::request_queue::Reply;
 use super::{ClientOptions, ConnectString, SessionTicket};
 use crate::wire::request::put_request;
@@ -38,11 +38,6 @@ const CONNECT_RESPONSE_LENGTH_MAX: usize = 1024;
 /// How often to send a request again after a lost connection. After that, the request is the likely
 /// cause.
 const RESENDS_MAX: u8 = 3;
-
-/// The reason for which a client stays disconnected from a new ensemble with the old addresses.
-pub(super) const UNRELATED_TREE: &str = "the servers have a new tree, unrelated to the one that \
-    this client has seen (restore a backup on each replica with 'znode ensemble join --restore'; or \
-    restart this program or mount to accept the new tree)";
 
 /// Receives the output of a session.
 pub(super) trait SessionHandler<T> {
@@ -344,7 +339,7 @@ impl<T> ClientSession<T> {
         input: &mut BytesMut,
         now: Duration,
         handler: &mut impl SessionHandler<T>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ConnectionFailure> {
         self.last_received = now;
         self.is_ping_first = false;
         if std::mem::take(&mut self.is_suspended) {
@@ -399,7 +394,7 @@ impl<T> ClientSession<T> {
         frame: &Bytes,
         now: Duration,
         handler: &mut impl SessionHandler<T>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ConnectionFailure> {
         let response = ConnectResponse::decode(&mut Decoder::new(frame))
             .map_err(|error| format!("malformed connect response: {error}"))?;
         if response.timeout_ms <= 0 && self.doubts_server {
@@ -409,19 +404,19 @@ impl<T> ClientSession<T> {
             if self.session_id != SessionId(0) {
                 let _ = self.handle_expiry(handler);
             }
-            return Err(UNRELATED_TREE.into());
+            return Err(ConnectionFailure::UNRELATED_TREE);
         }
         if response.timeout_ms <= 0 {
-            return self.handle_expiry(handler);
+            return Ok(self.handle_expiry(handler)?);
         }
         let read_only = response.read_only == Some(true);
         if read_only && !self.config.read_only {
-            return Err(reason::READ_ONLY.into());
+            return Err(ConnectionFailure::READ_ONLY);
         }
         if self.is_probing {
             if !read_only {
                 // The new session has nothing in it, and expires by itself.
-                return Err(reason::QUORUM_IS_BACK.into());
+                return Err(ConnectionFailure::QUORUM_IS_BACK);
             }
             self.is_probing = false;
             self.forget_session(handler);

@@ -28,8 +28,7 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, Error, InconsistentKeys};
 use tokio::net::TcpStream;
 
-use crate::error::reason;
-use errors::ConnectionFailure;
+use crate::error::{ConnectionFailure, FailureKind};
 #[doc(inline)]
 pub use store::{KeyPassword, TlsError};
 #[doc(hidden)]
@@ -149,18 +148,19 @@ impl ClientTls {
         host: &str,
         stream: TcpStream,
     ) -> Result<Transport, ConnectionFailure> {
+        let failed = |reason| ConnectionFailure::new(FailureKind::Tls, reason);
         let name = server_name(host).ok_or_else(|| {
-            format!("invalid TLS host name '{host}': use another name of the server")
+            failed(format!("invalid TLS host name '{host}': use another name of the server"))
         })?;
         let session = ClientConnection::new(self.current(), name);
-        let session = session.map_err(|error| errors::describe("server", &error))?;
+        let session = session.map_err(|error| failed(errors::describe("server", &error)))?;
         let mut transport = Transport::new(stream);
         match transport.start_tls(session.into()).await {
             Ok(()) => Ok(transport),
-            Err(error) => Err(ConnectionFailure {
-                reason: self.describe_handshake(&error),
-                is_rejection: errors::is_rejection(&error),
-            }),
+            Err(error) if is_closed(&error) => Err(ConnectionFailure::CLOSED_IN_HANDSHAKE),
+            Err(error) => {
+                Err(ConnectionFailure::new(errors::kind(&error), self.describe_handshake(&error)))
+            }
         }
     }
 
@@ -180,14 +180,10 @@ impl ClientTls {
                     .into()
             }
             Some(_) => errors::describe_to_client(error).unwrap_or_else(|| error.to_string()),
-            None if is_closed(error) => reason::CLOSED_IN_HANDSHAKE.into(),
             None => error.to_string(),
         }
     }
 }
-
-pub(crate) const REQUIRES_TLS: &str =
-    "the server requires TLS on this port: use its clientPort, or name its authority (tls-ca)";
 
 /// Returns whether a server has answered a connection without TLS with a TLS alert. A frame does
 /// not begin like this: its length would be 352 MB.

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::time::{Duration, UNIX_EPOCH};
 
 use znodefs::calendar::format_time;
-use znodefs::client::{Client, SessionState, reason};
+use znodefs::client::{Client, ConnectionFailure, FailureKind, SessionState};
 use znodefs::escape;
 use znodefs::tls::certificate;
 
@@ -54,9 +54,9 @@ pub(super) fn of(client: &Client) -> Vec<String> {
 }
 
 fn failures(client: &Client) -> impl Iterator<Item = String> {
-    let describe = |(server, reason): (String, String)| {
+    let describe = |(server, reason): (String, ConnectionFailure)| {
         // A replica without a quorum accepts connections, and closes them at once.
-        let is_unexplained = reason::is_closed_without_advice(&reason);
+        let is_unexplained = reason.kind() == FailureKind::Closed;
         let cause = if is_unexplained { QUORUM_HINT } else { "" };
         format!("cannot connect to {server}: {}{cause}", escape::whole(reason))
     };

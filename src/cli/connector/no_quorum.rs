@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use znodefs::client::{Error, answer, reason};
+use znodefs::client::{ConnectionFailure, Error, FailureKind, answer};
 use znodefs::tls::ClientTls;
 
 use super::four_letter_word::four_letter_word;
@@ -20,13 +20,13 @@ enum ServerState {
 /// last failure.
 pub(super) async fn explain(
     waited: Duration,
-    attempts: Vec<(String, String)>,
+    attempts: Vec<(String, ConnectionFailure)>,
     tls: Option<&ClientTls>,
 ) -> Failure {
     let mut states = Vec::new();
-    for (address, text) in &attempts {
+    for (address, failure) in &attempts {
         // Asking is useless if the server does not accept connections.
-        let is_up = reason::is_closed(text) || reason::is_about_quorum(text);
+        let is_up = failure.kind().is_closed() || failure.kind() == FailureKind::Quorum;
         states.push(if is_up { state(address, tls).await } else { None });
     }
     match describe(waited, &attempts, &states) {
@@ -49,7 +49,7 @@ async fn state(address: &str, tls: Option<&ClientTls>) -> Option<ServerState> {
 /// Returns the message; `None` if no server reports a lost quorum.
 fn describe(
     waited: Duration,
-    attempts: &[(String, String)],
+    attempts: &[(String, ConnectionFailure)],
     states: &[Option<ServerState>],
 ) -> Option<String> {
     if states.iter().all(Option::is_none) {
@@ -79,8 +79,8 @@ mod tests {
     #[test]
     fn the_message_names_every_server_and_a_fix() {
         let attempts = [
-            ("a:1".to_string(), "the server closed the connection".to_string()),
-            ("b:2".to_string(), "connection refused".to_string()),
+            ("a:1".to_string(), "the server closed the connection".into()),
+            ("b:2".to_string(), "connection refused".into()),
         ];
         let waited = Duration::from_secs(3);
         assert_eq!(describe(waited, &attempts, &[None, None]), None);

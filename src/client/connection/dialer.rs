@@ -21,8 +21,7 @@ use tokio::time::Instant;
 use super::host_list::HostList;
 use super::resolver::{Answer, LookupFailure, Resolver, SLOW_LOOKUP};
 use crate::connect_string::format_address;
-use crate::error::reason;
-use crate::tls::errors::{ConnectionFailure, HANDSHAKE_STALLED};
+use crate::error::ConnectionFailure;
 use crate::tls::{ClientTls, Transport, errors};
 
 /// Time between the starts of two connection attempts.
@@ -36,11 +35,12 @@ const MANY_ADDRESSES: usize = 3;
 /// again.
 const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 
-// The "reasons" of attempts that have neither failed nor succeeded.
-const RESOLVING: &str = "still resolving host name";
-const CONNECTING: &str = "still connecting";
-/// In the order of an attempt's steps.
-const IN_PROGRESS: [&str; 3] = [RESOLVING, CONNECTING, HANDSHAKE_STALLED];
+/// The steps of an attempt that has neither failed nor succeeded, in their order.
+const IN_PROGRESS: [ConnectionFailure; 3] = [
+    ConnectionFailure::RESOLVING,
+    ConnectionFailure::CONNECTING,
+    ConnectionFailure::HANDSHAKE_STALLED,
+];
 
 /// All servers tried since the last connection, each with the reason of its last failure.
 #[derive(Clone, Default)]
@@ -48,10 +48,9 @@ pub(crate) struct Attempts(Arc<Mutex<Vec<(String, ConnectionFailure)>>>);
 
 impl Attempts {
     /// Sets the reason of a server. A new attempt does not replace a failure or a later step.
-    pub(crate) fn set_reason(&self, server: &str, failure: impl Into<ConnectionFailure>) {
-        let failure = failure.into();
+    pub(crate) fn set_reason(&self, server: &str, failure: ConnectionFailure) {
         let progress = |failure: &ConnectionFailure| {
-            IN_PROGRESS.iter().position(|step| *step == failure.reason).unwrap_or(IN_PROGRESS.len())
+            IN_PROGRESS.iter().position(|step| step == failure).unwrap_or(IN_PROGRESS.len())
         };
         let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match attempts.iter_mut().find(|(known, _)| known == server) {
@@ -64,24 +63,23 @@ impl Attempts {
     fn end_handshake(&self, server: &str) {
         let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, known)) = attempts.iter_mut().find(|(known, _)| known == server)
-            && known.reason == HANDSHAKE_STALLED
+            && *known == ConnectionFailure::HANDSHAKE_STALLED
         {
-            *known = CONNECTING.into();
+            *known = ConnectionFailure::CONNECTING;
         }
     }
 
     pub(crate) fn are_all_rejected(&self) -> bool {
         let attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        !attempts.is_empty() && attempts.iter().all(|(_, failure)| failure.is_rejection)
+        !attempts.is_empty() && attempts.iter().all(|(_, failure)| failure.kind().is_rejection())
     }
 
     pub(crate) fn clear(&self) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
-    pub(crate) fn list(&self) -> Vec<(String, String)> {
-        let attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        attempts.iter().map(|(server, failure)| (server.clone(), failure.reason.clone())).collect()
+    pub(crate) fn list(&self) -> Vec<(String, ConnectionFailure)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -323,7 +321,8 @@ impl Dialer {
                     self.lookups.entry(index).and_modify(|lookup| lookup.is_replaced = is_replaced);
                 }
             } else {
-                self.attempts.set_reason(&format_address(&host, port), RESOLVING);
+                self.attempts
+                    .set_reason(&format_address(&host, port), ConnectionFailure::RESOLVING);
                 let slow_at = Instant::now() + SLOW_LOOKUP;
                 self.lookups.insert(index, Lookup { slow_at, is_replaced: false });
                 let answer = self.resolver.look_up(&host, port);
@@ -383,7 +382,7 @@ impl Dialer {
     ) -> Vec<CandidateAddress> {
         let (host, port) = self.hosts.servers()[index].clone();
         let server = format_address(&host, port);
-        self.attempts.set_reason(&server, CONNECTING);
+        self.attempts.set_reason(&server, ConnectionFailure::CONNECTING);
         self.hosts.shuffle(&mut addresses);
         self.address_count += addresses.len();
 
@@ -427,14 +426,14 @@ impl Dialer {
         let tls = self.tls.clone();
         let attempts = self.attempts.clone();
         self.connects.spawn(async move {
-            let mut step = String::new();
+            let mut step: Option<ConnectionFailure> = None;
             let connected = async {
                 let stream = TcpStream::connect(candidate.address).await;
                 let stream = stream.map_err(|error| describe(&error))?;
                 let Some(tls) = &tls else { return Ok(Transport::new(stream)) };
 
-                step = format!(": {HANDSHAKE_STALLED}");
-                attempts.set_reason(&candidate.server, HANDSHAKE_STALLED);
+                step = Some(ConnectionFailure::HANDSHAKE_STALLED);
+                attempts.set_reason(&candidate.server, ConnectionFailure::HANDSHAKE_STALLED);
                 let transport = tls.connect(&candidate.host, stream).await;
                 attempts.end_handshake(&candidate.server);
                 transport
@@ -442,8 +441,14 @@ impl Dialer {
             let result = match tokio::time::timeout(timeout, connected).await {
                 Ok(result) => result,
                 Err(_) => {
-                    Err(format!("connection timed out after {:.1} s{step}", timeout.as_secs_f64())
-                        .into())
+                    let reason =
+                        format!("connection timed out after {:.1} s", timeout.as_secs_f64());
+                    Err(match step {
+                        Some(step) => {
+                            ConnectionFailure::new(step.kind(), format!("{reason}: {step}"))
+                        }
+                        None => reason.into(),
+                    })
                 }
             };
             (candidate, result)
@@ -453,14 +458,16 @@ impl Dialer {
 
 /// Formats an I/O error of a connection. The common ones get shorter texts than the system's.
 pub(super) fn describe(error: &std::io::Error) -> ConnectionFailure {
-    let reason = match error.kind() {
+    match error.kind() {
         std::io::ErrorKind::ConnectionRefused => "connection refused".into(),
         std::io::ErrorKind::ConnectionReset | std::io::ErrorKind::BrokenPipe => {
-            reason::CLOSED.into()
+            ConnectionFailure::CLOSED
         }
-        _ => errors::describe_to_client(error).unwrap_or_else(|| error.to_string()),
-    };
-    ConnectionFailure { reason, is_rejection: errors::is_rejection(error) }
+        _ => {
+            let reason = errors::describe_to_client(error).unwrap_or_else(|| error.to_string());
+            ConnectionFailure::new(errors::kind(error), reason)
+        }
+    }
 }
 
 #[cfg(test)]

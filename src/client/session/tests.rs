@@ -166,7 +166,7 @@ impl Harness {
     fn receive(&mut self, mut input: BytesMut) -> Result<(), String> {
         let result = self.session.receive(&mut input, self.now, &mut self.recorder);
         assert!(result.is_err() || input.is_empty());
-        result
+        result.map_err(|failure| failure.to_string())
     }
 
     fn reply(&mut self, xid: i32, zxid: i64, error: i32, record: Response) -> Result<(), String> {

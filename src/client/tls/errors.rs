@@ -5,33 +5,8 @@ use std::{fmt, io};
 
 use rustls::{AlertDescription, CertificateError, Error, OtherError, PeerIncompatible};
 
+use crate::error::{ConnectionFailure, FailureKind};
 use crate::escape;
-
-pub(crate) const EXPIRED: &str =
-    "the server rejected the client's certificate (tls-cert) as expired or not valid yet";
-pub(crate) const REVOKED: &str =
-    "the server rejected the client's certificate (tls-cert) as revoked";
-const WAS_REVOKED: &str = "was revoked";
-
-/// The reason while a server that has accepted the connection does not complete the handshake. The
-/// hellos are the first large packets, above all with the post-quantum key exchange.
-pub(crate) const HANDSHAKE_STALLED: &str =
-    "TLS handshake unanswered (the server hangs, or the path drops large packets: check the MTU)";
-
-/// Why a connection has ended, or could not be opened.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{reason}")]
-pub(crate) struct ConnectionFailure {
-    pub reason: String,
-    /// See [`is_rejection`].
-    pub is_rejection: bool,
-}
-
-impl<T: Into<String>> From<T> for ConnectionFailure {
-    fn from(reason: T) -> ConnectionFailure {
-        ConnectionFailure { reason: reason.into(), is_rejection: false }
-    }
-}
 
 /// A reason to reject a certificate for which rustls has no variant. It completes a sentence that
 /// begins with "the certificate".
@@ -49,42 +24,33 @@ pub fn of(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Returns whether either side has rejected the certificate of the other, or misses it.
-pub(crate) fn is_rejection(error: &io::Error) -> bool {
+/// Returns the kind of failure that an I/O error of a client's connection stands for.
+pub fn kind(error: &io::Error) -> FailureKind {
     use AlertDescription as Alert;
-    matches!(
-        of(error),
+    if let Some(failure) = error.get_ref().and_then(|it| it.downcast_ref::<ConnectionFailure>()) {
+        return failure.kind();
+    }
+    match of(error) {
+        None => FailureKind::Other,
+        Some(Error::AlertReceived(Alert::CertificateExpired)) => FailureKind::Expired,
+        Some(Error::AlertReceived(Alert::CertificateRevoked)) => FailureKind::Revoked,
         Some(
             Error::InvalidCertificate(_)
-                | Error::NoCertificatesPresented
-                | Error::AlertReceived(
-                    Alert::CertificateRequired
-                        | Alert::NoCertificate
-                        | Alert::UnknownCA
-                        | Alert::DecryptError
-                        | Alert::CertificateExpired
-                        | Alert::CertificateRevoked
-                        | Alert::BadCertificate
-                        | Alert::CertificateUnknown
-                        | Alert::UnsupportedCertificate
-                        | Alert::ProtocolVersion
-                        | Alert::HandshakeFailure
-                )
-        )
-    )
-}
-
-/// Returns whether either side has rejected the certificate of the other as revoked. The error may
-/// be that of rustls, or only have its description.
-pub fn is_revocation(error: &io::Error) -> bool {
-    let description = describe_to_client(error).unwrap_or_else(|| error.to_string());
-    description.contains(REVOKED) || description.contains(WAS_REVOKED)
-}
-
-/// Returns whether the reason of a failed connection describes an error of TLS, and so has the fix.
-/// Each such description has one of these two words.
-pub fn is_about_tls(reason: &str) -> bool {
-    reason.contains("TLS") || reason.contains("certificate")
+            | Error::NoCertificatesPresented
+            | Error::AlertReceived(
+                Alert::CertificateRequired
+                | Alert::NoCertificate
+                | Alert::UnknownCA
+                | Alert::DecryptError
+                | Alert::BadCertificate
+                | Alert::CertificateUnknown
+                | Alert::UnsupportedCertificate
+                | Alert::ProtocolVersion
+                | Alert::HandshakeFailure,
+            ),
+        ) => FailureKind::Rejected,
+        Some(_) => FailureKind::Tls,
+    }
 }
 
 /// Returns the hosts in a certificate from the error about another host.
@@ -124,7 +90,7 @@ pub fn predicate(error: &CertificateError) -> String {
              digitalSignature"
                 .into()
         }
-        CertificateError::Revoked => WAS_REVOKED.into(),
+        CertificateError::Revoked => "was revoked".into(),
         CertificateError::BadEncoding => "is malformed".into(),
         CertificateError::Other(other) if other.0.is::<Rejection>() => other.0.to_string(),
         other => format!("is invalid: {}", words(other)),
@@ -182,8 +148,12 @@ pub fn describe_to_client(error: &io::Error) -> Option<String> {
             "the server does not trust the authority that signed the client's certificate (tls-cert)"
                 .into()
         }
-        AlertDescription::CertificateExpired => EXPIRED.into(),
-        AlertDescription::CertificateRevoked => REVOKED.into(),
+        AlertDescription::CertificateExpired => {
+            "the server rejected the client's certificate (tls-cert) as expired or not valid yet".into()
+        }
+        AlertDescription::CertificateRevoked => {
+            "the server rejected the client's certificate (tls-cert) as revoked".into()
+        }
         AlertDescription::BadCertificate
         | AlertDescription::CertificateUnknown
         | AlertDescription::UnsupportedCertificate => {
@@ -203,27 +173,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn descriptions_are_recognized() {
-        let errors = [
-            (Error::AlertReceived(AlertDescription::CertificateRevoked), true),
-            (Error::InvalidCertificate(CertificateError::Revoked), true),
-            (Error::AlertReceived(AlertDescription::CertificateRequired), false),
-            (Error::AlertReceived(AlertDescription::UnknownCA), false),
-            (Error::AlertReceived(AlertDescription::CertificateExpired), false),
-            (Error::AlertReceived(AlertDescription::BadCertificate), false),
-            (Error::AlertReceived(AlertDescription::HandshakeFailure), false),
-            (Error::AlertReceived(AlertDescription::InternalError), false),
-            (Error::InvalidCertificate(CertificateError::UnknownIssuer), false),
-            (Error::DecryptError, false),
-        ];
-        for (error, is_revoked) in errors {
+    fn an_error_has_its_kind_before_and_after_it_is_described() {
+        let alert = Error::AlertReceived;
+        for (error, expected) in [
+            (alert(AlertDescription::CertificateRevoked), FailureKind::Revoked),
+            (alert(AlertDescription::CertificateExpired), FailureKind::Expired),
+            (alert(AlertDescription::CertificateRequired), FailureKind::Rejected),
+            (alert(AlertDescription::UnknownCA), FailureKind::Rejected),
+            (alert(AlertDescription::HandshakeFailure), FailureKind::Rejected),
+            (Error::InvalidCertificate(CertificateError::UnknownIssuer), FailureKind::Rejected),
+            (alert(AlertDescription::InternalError), FailureKind::Tls),
+            (Error::DecryptError, FailureKind::Tls),
+        ] {
             let error = io::Error::other(error);
-            let description = describe_to_client(&error).unwrap();
-            assert!(is_about_tls(&description), "{description}");
-            assert_eq!(is_revocation(&error), is_revoked, "{description}");
-            assert_eq!(is_revocation(&io::Error::other(description)), is_revoked, "{error}");
+            assert_eq!(kind(&error), expected, "{error}");
+            let described = ConnectionFailure::new(expected, describe_to_client(&error).unwrap());
+            assert_eq!(kind(&io::Error::other(described)), expected, "{error}");
         }
-        assert!(is_about_tls(HANDSHAKE_STALLED));
-        assert!(!is_about_tls("connection refused"));
+        assert_eq!(kind(&io::Error::other("TLS certificate was revoked")), FailureKind::Other);
     }
 }

@@ -17,7 +17,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 
-use crate::error::reason;
+use crate::error::ConnectionFailure;
 
 /// Limits of the encrypted bytes that one system call asks for. rustls alone asks for 4 KiB.
 const RECEIVE_LENGTH_MIN: usize = 4 << 10;
@@ -270,7 +270,7 @@ impl AsyncRead for Transport {
         if count == 0
             && transport.tls.as_mut().is_some_and(|tls| tls.session.reader().fill_buf().is_err())
         {
-            Err(io::Error::new(io::ErrorKind::UnexpectedEof, reason::CLOSED_BY_PEER))?
+            Err(io::Error::new(io::ErrorKind::UnexpectedEof, ConnectionFailure::CLOSED_BY_PEER))?
         }
         Poll::Ready(Ok(()))
     }

@@ -88,7 +88,9 @@ async fn verdict(settings: &Settings) -> Verdict {
             let answer = four_letter_word((&host, port), "srvr", tls.as_ref());
             match tokio::time::timeout(LIMIT, answer).await {
                 Ok(Ok(text)) if !text.is_empty() => Verdict::Accepted,
-                Ok(Err(error)) if errors::is_revocation(&error) => Verdict::Revoked,
+                Ok(Err(error)) if errors::kind(&error) == znodefs::client::FailureKind::Revoked => {
+                    Verdict::Revoked
+                }
                 _ => Verdict::Unknown,
             }
         });
