@@ -1,4 +1,4 @@
-//! A small HTTP server for metrics, probes and the admin server. Idle clients cannot block it.
+//! A small HTTP server for metrics, probes, the admin server and the console.
 
 use std::convert::Infallible;
 use std::io;
@@ -22,7 +22,7 @@ use super::newcomers::{InUse, Newcomers};
 use super::socket;
 
 /// The timeout for the headers of a request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest number of connections without backups. An additional one replaces the oldest, so
 /// that health checks always succeed.
 const CONNECTIONS_MAX: usize = 64;
@@ -37,35 +37,44 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket::bind(address)?.listen(BACKLOG)
 }
 
-/// Serves each connection in a task. A task that sets its [`InUse`] is never replaced.
+/// Serves each connection in a task. Idle clients cannot block it, but a task
+/// that sets its [`InUse`] is never replaced.
 pub async fn accept<F>(listener: TcpListener, serve: impl Fn(TcpStream, SocketAddr, InUse) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
 {
     let mut newcomers = Newcomers::new(CONNECTIONS_MAX);
     loop {
-        match listener.accept().await {
-            Ok((stream, peer)) => {
-                let in_use = InUse::default();
-                let serving = serve(stream, peer, Arc::clone(&in_use));
-                newcomers.add(tokio::spawn(serving).abort_handle(), in_use);
-            }
-            Err(error) => {
-                warn!(%error, "cannot accept an HTTP connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
+        let (stream, peer) = next_connection(&listener).await;
+        let in_use = InUse::default();
+        let serving = serve(stream, peer, Arc::clone(&in_use));
+        newcomers.add(tokio::spawn(serving).abort_handle(), in_use);
     }
 }
 
-/// Answers the requests of one connection.
-pub async fn serve<F>(stream: TcpStream, peer: SocketAddr, answer: impl Fn(Request<Incoming>) -> F)
-where
+/// Accepts a connection. Pauses after a failure, since the process may be out of descriptors.
+pub async fn next_connection(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => warn!(%error, "cannot accept an HTTP connection"),
+        }
+        tokio::time::sleep(ACCEPT_PAUSE).await;
+    }
+}
+
+/// Answers the requests of one connection, until it has sent none for `timeout`.
+pub async fn serve<F>(
+    stream: TcpStream,
+    peer: SocketAddr,
+    timeout: Duration,
+    answer: impl Fn(Request<Incoming>) -> F,
+) where
     F: Future<Output = Result<Response<Body>, Infallible>>,
 {
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(REQUEST_TIMEOUT)
+        .header_read_timeout(timeout)
         .serve_connection(TokioIo::new(stream), service_fn(answer))
         .await;
     if let Err(error) = served {
@@ -76,9 +85,9 @@ where
 pub fn text_response(
     status: StatusCode,
     content_type: &'static str,
-    text: String,
+    text: impl Into<Bytes>,
 ) -> Response<Body> {
-    let body = Full::new(Bytes::from(text)).map_err(|never| match never {}).boxed();
+    let body = Full::new(text.into()).map_err(|never| match never {}).boxed();
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -86,5 +95,5 @@ pub fn text_response(
 }
 
 pub fn text(status: StatusCode, text: &str) -> Response<Body> {
-    text_response(status, "text/plain; charset=utf-8", text.into())
+    text_response(status, "text/plain; charset=utf-8", text.to_owned())
 }

@@ -1,4 +1,4 @@
-//! Serves `/metrics` of a mount or a mirror, in the text format of Prometheus.
+//! Writes the text format of Prometheus, and serves it as `/metrics` of a mount or a mirror.
 
 use std::fmt::Display;
 use std::io;
@@ -24,14 +24,27 @@ pub fn label(name: &str, value: impl Display) -> String {
     format!("{name}=\"{}\"", value.replace('\\', r"\\").replace('"', "\\\""))
 }
 
+/// Formats the lines that introduce a metric of a `kind`, such as `gauge`.
+pub fn header(name: &str, help: &str, kind: &str) -> String {
+    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n")
+}
+
+/// Formats the line of one value. `labels` are separated by commas, and may be empty.
+pub fn series(name: &str, labels: &str, value: impl Display) -> String {
+    match labels {
+        "" => format!("{name} {value}\n"),
+        _ => format!("{name}{{{labels}}} {value}\n"),
+    }
+}
+
 /// Formats a metric with one value. It is a counter if its name ends with `_total`.
 pub fn sample(name: &str, help: &str, labels: &str, value: u64) -> String {
     let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name}{{{labels}}} {value}\n")
+    header(name, help, kind) + &series(name, labels, value)
 }
 
 /// Answers `/metrics` until the task is aborted.
-pub fn serve(
+fn serve(
     address: SocketAddr,
     metrics: impl Fn() -> String + Clone + Send + Sync + 'static,
 ) -> io::Result<JoinHandle<()>> {
@@ -45,7 +58,7 @@ pub fn serve(
         }))
     };
     Ok(tokio::spawn(accept(listener, move |stream, peer, _| {
-        http::serve(stream, peer, answer.clone())
+        http::serve(stream, peer, http::REQUEST_TIMEOUT, answer.clone())
     })))
 }
 

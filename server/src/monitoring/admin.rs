@@ -67,7 +67,7 @@ pub(crate) fn start(
     let admin = Arc::new(Admin { shared, offer, backups: Arc::new(Semaphore::new(1)) });
     tokio::spawn(accept(listener, move |stream, peer, downloads| {
         let admin = Arc::clone(&admin);
-        serve(stream, peer, move |request| {
+        serve(stream, peer, http::REQUEST_TIMEOUT, move |request| {
             let (admin, downloads) = (Arc::clone(&admin), Arc::clone(&downloads));
             async move { Ok(admin.answer(request, peer, &downloads).await) }
         })

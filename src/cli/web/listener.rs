@@ -8,14 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
+use hyper::header::HeaderValue;
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
+use znodefs::program::http::{self, Body};
 
 use super::Console;
 use super::api::{self, Answer};
@@ -27,8 +25,6 @@ use crate::cli::failure::{Failure, print_message};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Further connections wait to be accepted.
 const CONNECTIONS_MAX: usize = 500;
-/// The pause after a failure to accept a connection.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -117,14 +113,10 @@ impl Listener {
         let mut connections = FuturesUnordered::new();
         loop {
             tokio::select! {
-                accepted = self.socket.accept(), if connections.len() < CONNECTIONS_MAX => {
-                    match accepted {
-                        Ok((stream, _)) => connections.push(self.serve_connection(stream, console)),
-                        Err(error) => {
-                            tracing::warn!(%error, "cannot accept an HTTP connection");
-                            tokio::time::sleep(ACCEPT_PAUSE).await;
-                        }
-                    }
+                (stream, peer) = http::next_connection(&self.socket),
+                    if connections.len() < CONNECTIONS_MAX =>
+                {
+                    connections.push(self.serve_connection(stream, peer, console));
                 }
                 Some(()) = connections.next() => {}
             }
@@ -132,29 +124,21 @@ impl Listener {
     }
 
     /// A browser that closes the connection cancels its call, such as a long search.
-    async fn serve_connection(&self, stream: TcpStream, console: &Console<'_>) {
+    async fn serve_connection(&self, stream: TcpStream, peer: SocketAddr, console: &Console<'_>) {
         let _ = stream.set_nodelay(true);
-        let answer =
-            service_fn(|request| async move {
-                Ok::<_, Infallible>(self.answer(request, console).await.unwrap_or_else(|problem| {
-                    response(problem.status, TEXT, problem.message.into())
-                }))
-            });
-        let served = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(IDLE_TIMEOUT)
-            .serve_connection(TokioIo::new(stream), answer)
-            .await;
-        if let Err(error) = served {
-            tracing::debug!(%error, "HTTP connection ended");
-        }
+        let answer = |request| async move {
+            let answered = self.answer(request, console).await;
+            Ok(answered
+                .unwrap_or_else(|problem| response(problem.status, TEXT, problem.message.into())))
+        };
+        http::serve(stream, peer, IDLE_TIMEOUT, answer).await;
     }
 
     async fn answer(
         &self,
         request: Request<Incoming>,
         console: &Console<'_>,
-    ) -> Result<Response<Full<Bytes>>, Problem> {
+    ) -> Result<Response<Body>, Problem> {
         self.guard.check_host(request.headers())?;
         let (content_type, body) = match (request.method(), request.uri().path()) {
             (&Method::POST, "/api") => {
@@ -197,10 +181,8 @@ fn file(path: &str) -> Result<(&'static str, Bytes), Problem> {
     Ok((content_type, Bytes::from_static(content.as_bytes())))
 }
 
-fn response(status: StatusCode, content_type: &'static str, body: Bytes) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(body));
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+fn response(status: StatusCode, content_type: &'static str, body: Bytes) -> Response<Body> {
+    let mut response = http::text_response(status, content_type, body);
     for (name, value) in HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }

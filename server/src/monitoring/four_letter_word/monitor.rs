@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
 use znodefs::Zxid;
+use znodefs::program::metrics::{header, label, series};
 use znodefs_core::zab::ServerId;
 
 use super::version;
@@ -85,20 +86,21 @@ pub(crate) fn prometheus(shared: &SharedState) -> String {
             MetricValue::Times(..) => "summary",
             _ => "gauge",
         };
-        line!(out, "# HELP {name} {about}\n# TYPE {name} {kind}");
+        out += &header(&name, about, kind);
         match value {
-            MetricValue::Counter(value) => line!(out, "{name} {value}"),
-            MetricValue::Gauge(value) => line!(out, "{name} {value}"),
+            MetricValue::Counter(value) => out += &series(&name, "", value),
+            MetricValue::Gauge(value) => out += &series(&name, "", value),
             MetricValue::ByPeer(values) => {
                 for (peer, value) in values {
-                    line!(out, "{name}{{peer=\"{peer}\"}} {value}");
+                    out += &series(&name, &label("peer", peer), value);
                 }
             }
-            MetricValue::Text(value) => line!(out, "{name}{{value=\"{}\"}} 1", escaped(&value)),
-            MetricValue::Zxid(zxid) => line!(out, "{name} {}", zxid.0),
+            MetricValue::Text(value) => out += &series(&name, &label("value", value), 1),
+            MetricValue::Zxid(zxid) => out += &series(&name, "", zxid.0),
             MetricValue::Times(summary, histogram) => {
                 put_summary(&mut out, &name, &summary);
-                line!(out, "# HELP {name}_seconds {about}\n# TYPE {name}_seconds histogram");
+                let name = format!("{name}_seconds");
+                out += &header(&name, about, "histogram");
                 put_histogram(&mut out, &name, &histogram, summary.sum_ms);
             }
         }
@@ -123,23 +125,21 @@ fn put_statistics(out: &mut String, name: &str, summary: &Summary) {
 fn put_summary(out: &mut String, name: &str, summary: &Summary) {
     for quantile in [0.5, 0.9, 0.99] {
         let value = summary.quantile_ms(quantile).unwrap_or(f64::NAN);
-        line!(out, "{name}{{quantile=\"{quantile}\"}} {value}");
+        *out += &series(name, &label("quantile", quantile), value);
     }
-    line!(out, "{name}_sum {}\n{name}_count {}", summary.sum_ms, summary.count);
+    *out += &series(&format!("{name}_sum"), "", summary.sum_ms);
+    *out += &series(&format!("{name}_count"), "", summary.count);
 }
 
 /// Adds a histogram in seconds, which queries can aggregate over replicas.
 fn put_histogram(out: &mut String, name: &str, (bounds, count): &Histogram, sum_ms: f64) {
+    let bucket = format!("{name}_bucket");
     for (bound, below) in bounds {
-        line!(out, "{name}_seconds_bucket{{le=\"{bound}\"}} {below}");
+        *out += &series(&bucket, &label("le", bound), below);
     }
-    line!(out, "{name}_seconds_bucket{{le=\"+Inf\"}} {count}");
-    line!(out, "{name}_seconds_sum {}\n{name}_seconds_count {count}", sum_ms / 1000.0);
-}
-
-/// Escapes the value of a label.
-fn escaped(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+    *out += &series(&bucket, &label("le", "+Inf"), count);
+    *out += &series(&format!("{name}_sum"), "", sum_ms / 1000.0);
+    *out += &series(&format!("{name}_count"), "", count);
 }
 
 fn collect(shared: &SharedState) -> MetricList {
