@@ -141,8 +141,8 @@ impl Exchange<'_> {
         if let Some(id) = self.authorization_id {
             session = join(&[&session, id]);
         }
-        let session = hex(&Md5::digest(session));
-        let request = hex(&Md5::digest(join(&[method.as_bytes(), self.uri])));
+        let session = hex::encode(Md5::digest(session));
+        let request = hex::encode(Md5::digest(join(&[method.as_bytes(), self.uri])));
         let all = [
             session.as_bytes(),
             self.nonce,
@@ -151,7 +151,7 @@ impl Exchange<'_> {
             b"auth",
             request.as_bytes(),
         ];
-        hex(&Md5::digest(join(&all)))
+        hex::encode(Md5::digest(join(&all)))
     }
 }
 
@@ -166,10 +166,6 @@ fn hashed(text: &str) -> Vec<u8> {
 
 fn join(parts: &[&[u8]]) -> Vec<u8> {
     parts.join(&b':')
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns the server's first token. Each connection needs a nonce of its own, of hexadecimal

@@ -108,7 +108,7 @@ fn kerberos(_: &Path, _: &str, _: PrincipalForm) -> Result<SaslUsers, String> {
 /// Returns the nonce of a connection, which has no other.
 fn nonce(key: &[u8; 32], connection_id: u64) -> String {
     let hash = Sha256::new().chain_update(key).chain_update(connection_id.to_be_bytes());
-    hash.finalize()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&hash.finalize()[..16])
 }
 
 /// How clients log in, by the section of a JAAS file.

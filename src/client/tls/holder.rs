@@ -60,7 +60,7 @@ fn uris(certificate: &[u8]) -> impl Iterator<Item = &str> {
 /// certificate is malformed.
 pub fn key_id(certificate: &CertificateDer<'_>) -> Option<String> {
     let hash = Sha256::digest(public_key(certificate)?.to_der().ok()?);
-    Some(hash.iter().map(|byte| format!("{byte:02x}")).collect())
+    Some(hex::encode(hash))
 }
 
 fn public_key(certificate: &[u8]) -> Option<AnyRef<'_>> {

@@ -1,8 +1,6 @@
 //! The subject of a certificate as ZooKeeper writes it in ACLs: RFC 2253, in the form of Java's
 //! `X500Principal.getName()`. No I/O.
 
-use std::fmt::Write;
-
 use der::asn1::{AnyRef, ObjectIdentifier};
 use der::{Encode, Result, Tag, Tagged};
 use rustls::RootCertStore;
@@ -56,12 +54,7 @@ fn format_attribute(attribute: AnyRef<'_>) -> Result<String> {
     if let (Some(name), Some(text)) = (name, text_of(value)) {
         return Ok(format!("{name}={}", escape(&text)));
     }
-    let mut out = format!("{kind}=#");
-    for byte in value.to_der()? {
-        // Writing to a string cannot fail.
-        let _ = write!(out, "{byte:02x}");
-    }
-    Ok(out)
+    Ok(format!("{kind}=#{}", hex::encode(value.to_der()?)))
 }
 
 fn text_of(value: AnyRef<'_>) -> Option<String> {

@@ -27,7 +27,7 @@ impl Restore {
         })?;
         // With the same ID and the same backup, all replicas become members of one new ensemble.
         let hash = sha256(bundle.authority.as_bytes());
-        let ensemble_id = hash[..16].iter().map(|byte| format!("{byte:02x}")).collect();
+        let ensemble_id = hex::encode(&hash[..16]);
         let mut restore = Restore {
             backup: backup.into(),
             data: data.into(),
