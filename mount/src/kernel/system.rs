@@ -8,14 +8,11 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 use nix::sys::signal::{SigHandler, Signal, signal};
-use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use nix::unistd::Pid;
 use rustix::io::Errno;
 use rustix::process::PidfdFlags;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 use znodefs::program::helper::Helper;
 
 use super::{Timer, Waiting};
@@ -52,24 +49,6 @@ impl Timer for SystemTimer {
 
     fn sleep(&self, duration: Duration) -> Waiting<()> {
         Box::pin(tokio::time::sleep(duration))
-    }
-}
-
-/// Sleeps with a single wake-up. Tokio's timer wheel wakes the thread once for each of its levels,
-/// which makes three times for a sleep of seconds.
-pub(crate) async fn sleep_on_timerfd(duration: Duration) {
-    let sleep = async {
-        let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, TimerFlags::TFD_CLOEXEC)?;
-        // A time of zero would disarm the timer.
-        let time = duration.max(Duration::from_nanos(1));
-        timer.set(Expiration::OneShot(time.into()), TimerSetTimeFlags::empty())?;
-        // SAFETY: the descriptor is borrowed, so it stays open as long as the AsyncFd lives.
-        let expiry = unsafe { AsyncFd::register_with_interest(timer.as_fd(), Interest::READABLE) }?;
-        expiry.readable().await.map(drop)
-    };
-    // The process may be out of descriptors.
-    if sleep.await.is_err() {
-        tokio::time::sleep(duration).await;
     }
 }
 

@@ -14,7 +14,6 @@ use znodefs::program::service_manager;
 
 use super::plan::MountPlan;
 use crate::fuse::Served;
-use crate::kernel::system::sleep_on_timerfd;
 use metrics::Metrics;
 use report::Reporter;
 
@@ -96,7 +95,7 @@ pub(super) fn start(
 
             let interval = if is_steady { STEADY_INTERVAL } else { INTERVAL };
             tokio::select! {
-                () = sleep_on_timerfd(interval.min(interval_max)) => {}
+                () = tokio::time::sleep(interval.min(interval_max)) => {}
                 Ok(()) = states.changed() => {}
             }
         }
