@@ -9,8 +9,6 @@
 #![warn(unreachable_pub)]
 
 #[doc(hidden)]
-pub mod calendar;
-#[doc(hidden)]
 pub mod connection;
 #[doc(hidden)]
 pub mod difference;
@@ -28,6 +26,8 @@ pub mod own_access;
 pub mod program;
 #[doc(hidden)]
 pub mod subtree;
+#[doc(hidden)]
+pub mod timestamp;
 
 #[doc(hidden)]
 pub use client::{credential, escape, text_file};

@@ -12,9 +12,9 @@ use nix::poll::{PollFd, PollFlags, PollTimeout};
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 use znodefs::Stat;
-use znodefs::calendar::format_time;
 use znodefs::escape::{self, Escaper};
 use znodefs::program::terminal;
+use znodefs::timestamp::format_time;
 
 /// Quotes a path for a shell if necessary.
 pub fn shell_word(path: &str) -> String {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use znodefs::calendar::format_time;
+use znodefs::timestamp::format_time;
 use znodefs::wire::Request;
 use znodefs_tests::{Production, Ran, WireClient, wait_until};
 

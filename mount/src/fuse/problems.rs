@@ -5,9 +5,9 @@ use std::collections::HashSet;
 use std::convert::Infallible;
 use std::time::{Duration, UNIX_EPOCH};
 
-use znodefs::calendar::format_time;
 use znodefs::client::{Client, ConnectionFailure, FailureKind, SessionState};
 use znodefs::escape;
+use znodefs::timestamp::format_time;
 use znodefs::tls::certificate;
 
 use tokio::time::Instant;

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::unistd::{User, geteuid};
 use serde::Serialize;
-use znodefs::calendar::format_time;
 use znodefs::escape;
 use znodefs::program::log::{LineLog, LogTarget};
+use znodefs::timestamp::format_time;
 
 use crate::base::clock::Clock;
 use crate::config::audit::AuditTarget;

@@ -11,8 +11,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use znodefs::Zxid;
-use znodefs::calendar::format_time;
 use znodefs::program::{log, mounted};
+use znodefs::timestamp::format_time;
 use znodefs::wire::filter::MARKER_PREFIX;
 use znodefs_core::txn::Txn;
 

@@ -1,7 +1,7 @@
 //! Whether peers and clients would accept this replica's certificates. Established connections do
 //! not show that, so a fault would otherwise appear only at the next election. No I/O.
 
-use znodefs::calendar::format_time;
+use znodefs::timestamp::format_time;
 
 /// How many seconds before its expiry a certificate is reported.
 const NOTICE_SECONDS: i64 = 14 * 24 * 60 * 60;

@@ -81,7 +81,7 @@ impl std::fmt::Display for Moment {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Moment::Zxid(zxid) => write!(f, "transaction {zxid}"),
-            Moment::Time(time_ms) => f.write_str(&znodefs::calendar::format_time(*time_ms)),
+            Moment::Time(time_ms) => f.write_str(&znodefs::timestamp::format_time(*time_ms)),
         }
     }
 }

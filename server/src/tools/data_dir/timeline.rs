@@ -8,8 +8,8 @@ mod span;
 use std::collections::{BTreeMap, BTreeSet};
 
 use znodefs::Zxid;
-use znodefs::calendar::format_time;
 use znodefs::program::log;
+use znodefs::timestamp::format_time;
 use znodefs_core::tree::DataTree;
 
 use super::location::Location;

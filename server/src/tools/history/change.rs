@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
-use znodefs::calendar::format_time;
+use znodefs::timestamp::format_time;
 use znodefs::{SessionId, Zxid, escape};
 use znodefs_core::tree::{CONFIG_PATH, DataTree, OwnerKind};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};

@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use znodefs::calendar;
+use jiff::Timestamp;
 
 /// Returns the current Unix time in milliseconds.
 #[allow(clippy::disallowed_methods, reason = "timestamps for output and file names")]
@@ -13,9 +13,8 @@ pub(crate) fn now_ms() -> i64 {
 
 /// Formats a Unix time for file names, such as `20260131T120000Z`.
 pub(crate) fn for_names(time_ms: i64) -> String {
-    let (year, month, day) = calendar::date(time_ms);
-    let (hour, minute, second, _) = calendar::time_of_day(time_ms);
-    format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
+    let time = Timestamp::from_millisecond(time_ms).unwrap_or(Timestamp::MAX);
+    time.strftime("%Y%m%dT%H%M%SZ").to_string()
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use std::io::{self, BufWriter, Write};
 
-use znodefs::calendar::format_time;
 use znodefs::client::{Client, Error};
+use znodefs::timestamp::format_time;
 
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;

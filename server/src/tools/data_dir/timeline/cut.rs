@@ -3,7 +3,7 @@
 //! error is returned. No I/O.
 
 use znodefs::Zxid;
-use znodefs::calendar::format_time;
+use znodefs::timestamp::format_time;
 
 /// The tolerated clock skew between two leaders.
 const SKEW_MS: i64 = 1_000;

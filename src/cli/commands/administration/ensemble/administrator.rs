@@ -46,7 +46,7 @@ fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
 
 /// Formats seconds since 1970.
 pub fn format_time(seconds: i64) -> String {
-    znodefs::calendar::format_time(seconds.saturating_mul(1000)).replace(".000Z", "Z")
+    znodefs::timestamp::format_time(seconds.saturating_mul(1000)).replace(".000Z", "Z")
 }
 
 pub fn say(text: impl std::fmt::Display) -> Result<(), Failure> {
