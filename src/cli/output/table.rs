@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use unicode_width::UnicodeWidthStr;
 use znodefs::program::terminal::wrap;
 
 /// A single huge cell does not widen all rows.
@@ -12,9 +13,8 @@ const INDENT: usize = 4;
 
 /// Returns the lines of a table whose first row has the headings.
 pub fn lines<const N: usize>(rows: &[[String; N]], terminal_width: Option<usize>) -> Vec<String> {
-    let widths: [usize; N] = std::array::from_fn(|column| {
-        rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0)
-    });
+    let widths: [usize; N] =
+        std::array::from_fn(|column| rows.iter().map(|row| row[column].width()).max().unwrap_or(0));
     let Some(terminal_width) = terminal_width else {
         let widths = widths.map(|width| width.min(CELL_WIDTH_MAX));
         return rows.iter().map(|row| join(row, &widths, GAP)).collect();
@@ -60,8 +60,12 @@ fn groups(widths: &[usize], terminal_width: usize) -> Vec<Range<usize>> {
 }
 
 fn join(cells: &[String], widths: &[usize], gap: usize) -> String {
-    let cells = cells.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}{:gap$}", ""));
-    cells.collect::<String>().trim_end().to_string()
+    let mut line = String::new();
+    for (cell, width) in cells.iter().zip(widths) {
+        line += cell;
+        line += &" ".repeat(width.saturating_sub(cell.width()) + gap);
+    }
+    line.trim_end().to_string()
 }
 
 #[cfg(test)]
@@ -72,6 +76,14 @@ mod tests {
         let rows =
             [["PATH", "KIND", "OWNER"], ["/run/backup", "mkdir", "web1:7:job"], ["/a", "file", ""]];
         lines(&rows.map(|row| row.map(String::from)), terminal_width).join("\n")
+    }
+
+    #[test]
+    fn columns_are_aligned_on_the_terminal_with_wide_and_combining_characters() {
+        let rows = [["PATH", "KIND"], ["/設定", "file"], ["/e\u{301}", "mkdir"]];
+        let rows = rows.map(|row| row.map(String::from));
+        assert_eq!(lines(&rows, None), ["PATH   KIND", "/設定  file", "/e\u{301}     mkdir"]);
+        assert_eq!(lines(&rows, Some(11))[1], "/設定 file");
     }
 
     #[test]
