@@ -23,7 +23,7 @@ use tracing::{info, warn};
 use znodefs::wire::FRAME_LENGTH_MAX_DEFAULT;
 
 use client_tls::{ClientTlsConfig, PortSecurity};
-use properties::{FileLine, MalformedEscape, Property};
+use properties::{FileLine, Property, SyntaxError};
 use tls::QuorumTlsConfig;
 use znodefs::wire::membership::{HostPort, Member};
 use znodefs_core::authentication::AuthenticationSettings;
@@ -205,8 +205,8 @@ pub enum ConfigError {
     Unreadable { path: PathBuf, source: std::io::Error },
     #[error("{place}: dynamicConfigFile={path}: cannot read the file: {source}")]
     DynamicUnreadable { place: FileLine, path: PathBuf, source: std::io::Error },
-    #[error("{}: '{}': expected four hexadecimal digits after \\u; write \\\\ for a backslash", .0.place, .0.text)]
-    Escape(MalformedEscape),
+    #[error(transparent)]
+    Syntax(SyntaxError),
     #[error("{place}: {key}={value}: {expected}")]
     BadValue { place: FileLine, key: String, value: String, expected: String },
     #[error("{file}: missing key {key}: {hint}")]
@@ -384,7 +384,7 @@ impl ServerConfig {
 }
 
 fn parse(file: &str, bytes: &[u8]) -> Result<Vec<Property>, ConfigError> {
-    properties::parse(file, &properties::decode(bytes)).map_err(ConfigError::Escape)
+    properties::parse(file, &properties::decode(bytes)).map_err(ConfigError::Syntax)
 }
 
 /// Reads `myid`; `None` if the file does not exist.
@@ -399,6 +399,8 @@ fn read_my_id(path: &Path) -> Result<Option<ServerId>, ConfigError> {
     let text = properties::decode(&bytes);
     // Like ZooKeeper, use the first line only.
     let number = text.lines().next().unwrap_or_default().trim();
+    znodefs::text_file::check(number)
+        .map_err(|error| ConfigError::my_id(path, &error.to_string()))?;
     number.parse().map(Some).map_err(|error: String| ConfigError::my_id(path, &error))
 }
 

@@ -1,23 +1,29 @@
-//! Decodes the files that people write, such as settings, credentials and certificates, in the
-//! encodings in which editors save them. No I/O.
+//! Decodes the files that people write, such as settings, credentials and certificates. No I/O.
+//!
+//! Bytes that do not decode must do no harm in a comment. So [`decode`] accepts everything, and a
+//! parser [checks](check) the parts that it uses.
 
-/// Decodes the bytes of a text file: UTF-8 and UTF-16 by their byte order mark, UTF-8 without one,
-/// and ISO-8859-1 otherwise.
+/// The text had bytes that do not decode. The message never quotes it, since it may be a secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid bytes for UTF-8 (save the file as UTF-8, or as UTF-16 with a byte order mark)")]
+pub struct Undecodable;
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark. Invalid bytes become U+FFFD.
 pub fn decode(bytes: &[u8]) -> String {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16_lossy(&units)
-    };
-    match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8_lossy(rest).into_owned(),
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // An ASCII character in UTF-16 without a byte order mark.
-        [1..=0x7f, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0, 1..=0x7f, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => match std::str::from_utf8(bytes) {
-            Ok(text) => text.to_string(),
-            Err(_) => bytes.iter().map(|byte| char::from(*byte)).collect(),
-        },
+    encoding_rs::UTF_8.decode(bytes).0.into_owned()
+}
+
+/// Fails if a part of a decoded file had invalid bytes. NUL is one, since no text has it.
+pub fn check(part: &str) -> Result<(), Undecodable> {
+    if part.contains([char::REPLACEMENT_CHARACTER, '\0']) { Err(Undecodable) } else { Ok(()) }
+}
+
+/// Checks each line that does not begin with one of the marks of `comments`. The error names it.
+pub fn check_lines(text: &str, comments: &[char]) -> Result<(), String> {
+    for (number, line) in (1..).zip(text.lines()) {
+        if !line.trim_start().starts_with(comments) {
+            check(line).map_err(|error| format!("line {number}: {error}"))?;
+        }
     }
+    Ok(())
 }

@@ -1,10 +1,13 @@
 //! Parser for the syntax of zoo.cfg: Java properties, as `java.util.Properties.load` reads them.
 //! Knows no keys and does no I/O.
 //!
-//! Unlike Java, which assumes ISO-8859-1, it detects UTF-8 and UTF-16: editors have written UTF-8
+//! Unlike Java, which assumes ISO-8859-1, it expects what [`decode`] reads: editors have written UTF-8
 //! for decades.
 
 use std::fmt;
+
+pub use znodefs::text_file::decode;
+use znodefs::text_file::{self, Undecodable};
 
 /// One `key=value` pair.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,22 +34,22 @@ impl fmt::Display for FileLine {
     }
 }
 
-/// A `\u` without four hexadecimal digits.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MalformedEscape {
-    pub place: FileLine,
-    pub text: String,
+/// A line that cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SyntaxError {
+    #[error("{0}: '{1}': expected four hexadecimal digits after \\u; write \\\\ for a backslash")]
+    Escape(FileLine, String),
+    #[error("{0}: {1}")]
+    Encoding(FileLine, Undecodable),
 }
 
 const BLANK: [char; 3] = [' ', '\t', '\x0c'];
-
-pub use znodefs::text_file::decode;
 
 /// Parses all properties in order. `file` is the name for error messages.
 ///
 /// Comments start with `#` or `!`; a key ends at the first `=`, `:` or white space without a
 /// backslash before it; a backslash at the end of a line joins the next line to it.
-pub fn parse(file: &str, text: &str) -> Result<Vec<Property>, MalformedEscape> {
+pub fn parse(file: &str, text: &str) -> Result<Vec<Property>, SyntaxError> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut lines = text.split('\n').map(|line| line.trim_start_matches(BLANK)).enumerate();
     let mut properties = Vec::new();
@@ -66,10 +69,11 @@ pub fn parse(file: &str, text: &str) -> Result<Vec<Property>, MalformedEscape> {
             continue;
         }
         let place = FileLine { file: file.into(), line: index + 1 };
+        text_file::check(&whole).map_err(|error| SyntaxError::Encoding(place.clone(), error))?;
         let (key, value) = split(&whole);
         let unescaped = |text| {
             let unescaped = unescape(text);
-            unescaped.map_err(|text| MalformedEscape { place: place.clone(), text })
+            unescaped.map_err(|text| SyntaxError::Escape(place.clone(), text))
         };
         let (key, value) = (unescaped(key)?, unescaped(value)?);
         // ZooKeeper trims both after Java has replaced the escapes.
@@ -180,7 +184,7 @@ mod tests {
         reads(r"dataDir=C:\\data", &[(1, "dataDir", r"C:\data")]);
         reads(r"a=x\ty\u00fc\ud83d\ude00\z", &[(1, "a", "x\tyü😀z")]);
         let error = parse("zoo.cfg", "a=1\nb=C:\\users").unwrap_err();
-        assert_eq!((error.place.to_string(), error.text), ("zoo.cfg:2".into(), r"\users".into()));
+        assert!(error.to_string().starts_with(r"zoo.cfg:2: '\users': expected"), "{error}");
         assert!(parse("zoo.cfg", r"a=\u+123").is_err() && parse("zoo.cfg", r"a=\u12").is_err());
     }
 
@@ -194,20 +198,26 @@ mod tests {
     }
 
     #[test]
+    fn invalid_bytes_are_an_error_only_outside_comments() {
+        reads(&decode(b"# gr\xf6\xdfe\n! \xe4\na=1"), &[(3, "a", "1")]);
+        let without_mark: Vec<u8> = "#\na=1".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [&b"a=1\ndataDir=/d\xe4t\xe4"[..], b"\na=1,\\\n# \xe4", &without_mark] {
+            let error = parse("zoo.cfg", &decode(bytes)).unwrap_err();
+            assert_eq!(error.to_string(), format!("zoo.cfg:2: {Undecodable}"));
+        }
+    }
+
+    #[test]
     fn line_ends_and_encodings_do_not_change_the_result() {
         let text = "# größe\ntickTime=2000\ndataDir=/dätä\n";
         let expected = pairs(text);
         let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
-        let latin1: Vec<u8> = text.chars().map(|c| u32::from(c) as u8).collect();
         let marked = |mark: &[u8], bytes: Vec<u8>| [mark, &bytes].concat();
         for bytes in [
             text.into(),
-            latin1,
             marked(b"\xef\xbb\xbf", text.into()),
             marked(b"\xff\xfe", utf16(u16::to_le_bytes)),
             marked(b"\xfe\xff", utf16(u16::to_be_bytes)),
-            utf16(u16::to_le_bytes),
-            utf16(u16::to_be_bytes),
             text.replace('\n', "\r\n").into(),
             text.replace('\n', "\r").into(),
         ] {

@@ -27,6 +27,16 @@ fn loads_an_ensemble_configuration_and_myid() {
 }
 
 #[test]
+fn invalid_bytes_in_myid_are_an_error_only_in_its_first_line() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, b"2\n# gr\xfcn").unwrap();
+    assert_eq!(read_my_id(file.path()).unwrap(), Some(ServerId(2)));
+    std::fs::write(&file, b"2\xa0").unwrap();
+    let message = read_my_id(file.path()).unwrap_err().to_string();
+    assert!(message.contains("invalid bytes for UTF-8"), "{message}");
+}
+
+#[test]
 fn myid_errors_name_the_file_and_the_fix() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().display();

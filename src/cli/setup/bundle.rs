@@ -88,9 +88,16 @@ impl Bundle {
         format!("{BEGIN} {FORMAT}{DASHES}\n{}{END}\n", lines.collect::<String>())
     }
 
-    /// Ignores the encoding, white space, and text around the markers.
+    /// Ignores white space, and text around the markers.
     pub fn decode(bytes: &[u8]) -> Result<Bundle, String> {
         let text = visible(&znodefs::text_file::decode(bytes));
+        Bundle::parse(&text).map_err(|reason| match znodefs::text_file::check(&text) {
+            Ok(()) => reason,
+            Err(error) => format!("{reason}; the file has {error}"),
+        })
+    }
+
+    fn parse(text: &str) -> Result<Bundle, String> {
         let (_, rest) = text
             .split_once(&visible(BEGIN))
             .ok_or("not a bundle, or its first line is missing (expected a file HOST.bundle)")?;
@@ -139,6 +146,14 @@ mod tests {
         ] {
             assert_eq!(Bundle::decode(&bytes).unwrap().encode(), SAMPLE);
         }
+    }
+
+    #[test]
+    fn invalid_bytes_are_an_error_only_between_the_markers() {
+        let (head, tail) = SAMPLE.as_bytes().split_at(100);
+        assert!(Bundle::decode(&[b"f\xfcr zk1\n", head, tail].concat()).is_ok());
+        let error = Bundle::decode(&[head, b"\xa0", tail].concat()).err().unwrap();
+        assert!(error.contains("invalid bytes for UTF-8"), "{error}");
     }
 
     #[test]

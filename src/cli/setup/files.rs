@@ -19,8 +19,17 @@ pub fn cannot(action: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::failed(format!("cannot {action} {}: {error}", path.display()))
 }
 
-/// Returns `None` if the file does not exist.
+/// Returns `None` if the file does not exist. Fails if bytes outside comments do not decode, since
+/// writing the text back would destroy them.
 pub fn read(path: &Path) -> Result<Option<String>, Failure> {
+    let Some(text) = read_lossy(path)? else { return Ok(None) };
+    znodefs::text_file::check_lines(&text, &['#', '!', ';'])
+        .map_err(|reason| Failure::failed(format!("{}: {reason}", path.display())))?;
+    Ok(Some(text))
+}
+
+/// Reads a file that is only compared, or that may have any text around its PEM blocks.
+pub fn read_lossy(path: &Path) -> Result<Option<String>, Failure> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(znodefs::text_file::decode(&bytes))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -37,7 +46,7 @@ pub fn write(path: &Path, text: &str, mode: u32, owner: Option<&User>) -> Result
     let old_owner = old.as_ref().map(MetadataExt::uid);
     let uid = owner.map(|user| user.uid.as_raw()).or(old_owner);
     let gid = old.as_ref().map(MetadataExt::gid).or(owner.map(|user| user.gid.as_raw()));
-    if uid == old_owner && read(path)?.as_deref() == Some(text) {
+    if uid == old_owner && read_lossy(path)?.as_deref() == Some(text) {
         return Ok(());
     }
     let replace = || {
@@ -110,4 +119,19 @@ pub fn create_directory(path: &Path, mode: u32) -> Result<(), Failure> {
 
 pub fn set_mode(path: &Path, mode: u32) -> Result<(), Failure> {
     fs::set_permissions(path, Permissions::from_mode(mode)).map_err(cannot("set the mode of", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_bytes_are_an_error_only_outside_comments() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, b"# gr\xfcn\ndataDir=/a\n").unwrap();
+        assert!(read(file.path()).is_ok_and(|text| text.unwrap().ends_with("\ndataDir=/a\n")));
+        fs::write(&file, b"#\ndataDir=/gr\xfcn\n").unwrap();
+        let failure = read(file.path()).err().unwrap();
+        assert!(failure.message().contains("line 2: invalid bytes for UTF-8"));
+    }
 }

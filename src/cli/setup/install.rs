@@ -50,11 +50,11 @@ pub struct Installed {
 
 impl Installed {
     pub fn read(root: &Path) -> Result<Installed, Failure> {
-        let read = |name| files::read(&root.join(ETC).join(name));
-        let client = read(CLIENT_FILE)?.unwrap_or_default();
+        let client = files::read(&root.join(ETC).join(CLIENT_FILE))?.unwrap_or_default();
+        let identity = files::read_lossy(&root.join(ETC).join(IDENTITY_FILE))?;
         Ok(Installed {
             etc: root.join(ETC),
-            identity: read(IDENTITY_FILE)?.and_then(|pem| pem.try_into().ok()),
+            identity: identity.and_then(|pem| pem.try_into().ok()),
             servers: settings::listed_servers(&client),
             members_version: settings::members_version(&client),
         })
@@ -125,7 +125,7 @@ impl Installation<'_> {
     /// only another one.
     fn is_marked(&self, directory: &Path) -> Result<bool, Failure> {
         let path = directory.join(AUTHORITY_FILE);
-        match files::read(&path)? {
+        match files::read_lossy(&path)? {
             Some(text) if text.replace('\r', "").contains(self.bundle.authority.trim()) => Ok(true),
             Some(_) if directory == self.etc => Err(Failure::failed(format!(
                 "{}; {}",
@@ -261,7 +261,7 @@ impl Installation<'_> {
     /// Returns the running mounts that use the installed files and have no server.
     pub fn disconnected_mounts(&self) -> Vec<String> {
         let uses_files = |mountpoint: &String| {
-            let settings = files::read(&self.mount_file(&machine::unit_instance(mountpoint)));
+            let settings = files::read_lossy(&self.mount_file(&machine::unit_instance(mountpoint)));
             settings.ok().flatten().is_some_and(|text| !text.lines().any(has_source))
         };
         let mut mounts = machine::mountpoints();

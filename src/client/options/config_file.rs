@@ -87,6 +87,7 @@ impl ConfigFile {
     }
 
     fn set(&mut self, line: &str, directory: &Path) -> Result<(), String> {
+        text_file::check(line).map_err(|error| error.to_string())?;
         let (key, value) =
             line.split_once('=').ok_or("expected KEY=VALUE, such as servers=zk1:2281")?;
         let key = key.trim().to_ascii_lowercase().replace('-', "_");
@@ -190,6 +191,14 @@ mod tests {
             assert_eq!(config.apply(servers.parse().ok(), &mut files), servers.parse().ok());
             assert_eq!(files.tls_cert.is_some(), applies, "{servers}");
         }
+    }
+
+    #[test]
+    fn invalid_bytes_are_an_error_only_outside_comments() {
+        let parse = |bytes: &[u8]| ConfigFile::parse(&text_file::decode(bytes), Path::new("/"));
+        assert_eq!(parse(b"# gr\xfcn\nservers=a:1").unwrap().servers, "a:1".parse().ok());
+        let error = parse(b"#\ntls_ca=gr\xfcn.pem").unwrap_err();
+        assert_eq!(error, (2, text_file::Undecodable.to_string()));
     }
 
     #[test]

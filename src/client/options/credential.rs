@@ -105,6 +105,7 @@ impl Credential {
     }
 
     fn parse_lines(text: &str) -> Result<Vec<Credential>, String> {
+        text_file::check_lines(text, &['#'])?;
         let mut credentials = Vec::new();
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             if !line.is_empty() && !line.starts_with('#') {
@@ -223,6 +224,14 @@ mod tests {
         drop(writer);
         let path = format!("/dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&reader));
         assert_eq!(Credential::read_file(Path::new(&path)).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn invalid_bytes_are_an_error_only_outside_comments() {
+        let parse = |bytes: &[u8]| Credential::parse_lines(&text_file::decode(bytes));
+        assert_eq!(parse(b"# gr\xfcn\ndigest:a:pw\n").unwrap()[0].secret, "a:pw");
+        let error = parse(b"#\ndigest:a:gr\xfcn\n").unwrap_err();
+        assert_eq!(error, format!("line 2: {}", text_file::Undecodable));
     }
 
     #[test]

@@ -113,7 +113,7 @@ impl StoreFile {
         let text = text_file::decode(&bytes);
         match bytes.first() {
             _ if bytes.starts_with(&jks::MAGIC) => Ok(Store::Jks(bytes)),
-            _ if text.contains("-----BEGIN ") => Ok(Store::Pem(text)),
+            _ if text.contains("-----BEGIN ") => check_blocks(&text).map(|()| Store::Pem(text)),
             _ if X509::from_der(&bytes).is_ok() => Err(format!(
                 "the certificate is in DER: convert it with `openssl x509 -in {} -out FILE.pem`",
                 self.path.display()
@@ -126,7 +126,7 @@ impl StoreFile {
                  `openssl pkcs12 -in {} -noenc -out FILE.pem` and configure that file",
                 self.path.display()
             )),
-            _ => Err("unknown format: expected PEM, PKCS12 or JKS".into()),
+            _ => Err("unknown format: expected PEM, PKCS12 or JKS (PEM in UTF-16 needs a byte order mark)".into()),
         }
     }
 
@@ -135,15 +135,16 @@ impl StoreFile {
         match &self.password {
             None => Ok(String::new()),
             Some(KeyPassword::Text(text)) => Ok(text.clone()),
-            Some(KeyPassword::File(path)) => match std::fs::read(path) {
-                Ok(bytes) => {
-                    Ok(text_file::decode(&bytes).lines().next().unwrap_or_default().to_string())
-                }
-                Err(error) => {
+            Some(KeyPassword::File(path)) => {
+                let failed = |error: &dyn fmt::Display| {
                     let setting = self.setting("passwordPath");
-                    Err(format!("cannot read {setting} {}: {error}", path.display()))
-                }
-            },
+                    format!("cannot read {setting} {}: {error}", path.display())
+                };
+                let text = text_file::decode(&std::fs::read(path).map_err(|error| failed(&error))?);
+                let password = text.lines().next().unwrap_or_default();
+                text_file::check(password).map_err(|error| failed(&error))?;
+                Ok(password.to_string())
+            }
         }
     }
 
@@ -220,6 +221,15 @@ pub fn credentials_of_two(
     })
 }
 
+/// Checks the encoding of the blocks of a PEM file. The text around them is a comment.
+fn check_blocks(text: &str) -> Result<(), String> {
+    for (number, rest) in (1..).zip(text.split("-----BEGIN ").skip(1)) {
+        let block = rest.split_once("-----END ").map_or(rest, |(block, _)| block);
+        text_file::check(block).map_err(|error| format!("PEM block {number}: {error}"))?;
+    }
+    Ok(())
+}
+
 fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     // The parser rejects the headers in the block of a key with traditional encryption.
     let blocks = text.split("-----BEGIN ").filter(|block| block.starts_with("CERTIFICATE-----"));
@@ -267,4 +277,30 @@ fn decrypt(file: &StoreFile, text: &str) -> Result<PrivateKeyDer<'static>, Strin
         )
     })?;
     Ok(PrivatePkcs8KeyDer::from(plain).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_bytes_are_an_error_only_in_a_pem_block_or_a_password() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let password = KeyPassword::File(file.path().into());
+        let store = StoreFile::new(file.path(), "tls-key").with_password(password);
+        let write = |parts: &[&[u8]]| std::fs::write(&file, parts.concat()).unwrap();
+        let (begin, end) = (b"-----BEGIN CERTIFICATE-----\n", b"\n-----END CERTIFICATE-----\n");
+        let cause = text_file::Undecodable.to_string();
+
+        write(&[b"M\xfcller\n", begin, b"AAAA", end, b"M\xfcller\n"]);
+        assert_eq!(trusted(&store, |der| Some(der.to_vec())).unwrap(), [[0; 3]]);
+        write(&[begin, b"AA\xa0AA", end]);
+        assert_eq!(trusted(&store, Some).unwrap_err().reason, format!("PEM block 1: {cause}"));
+
+        write(&[b"secret\ngr\xfcn"]);
+        assert_eq!(store.password().unwrap(), "secret");
+        write(&[b"gr\xfcn"]);
+        let error = store.password().unwrap_err();
+        assert!(error.contains("tls-password-file") && error.ends_with(&cause), "{error}");
+    }
 }

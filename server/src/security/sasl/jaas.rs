@@ -12,6 +12,8 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
+use znodefs::text_file;
+
 /// A named list of login modules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Section {
@@ -152,6 +154,11 @@ impl Parser<'_> {
                 }
                 Some(c) => Token::Symbol(c),
             };
+            let checked = match &token {
+                Token::Word(text) | Token::Quoted(text) => text_file::check(text),
+                Token::Symbol(symbol) => text_file::check(&symbol.to_string()),
+            };
+            checked.map_err(|error| format!("line {line}: {error}"))?;
             self.next = Some((token, line));
             return Ok(());
         }
@@ -226,6 +233,15 @@ fn is_word(c: char) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn invalid_bytes_are_an_error_only_outside_comments() {
+        let read = |bytes: &[u8]| parse(&text_file::decode(bytes));
+        assert!(read(b"/* \xfc */ S { M required a=\"b\"; }; // \xfc").is_ok());
+        for bytes in [&b"S {\nM required a=\"\xfc\"; };"[..], b"S {\nM required a=b\xfc; };"] {
+            assert_eq!(read(bytes).unwrap_err(), format!("line 2: {}", text_file::Undecodable));
+        }
+    }
 
     #[test]
     fn sections_modules_and_comments_are_read() {

@@ -39,6 +39,7 @@ const ED25519_PREFIX: [u8; 16] =
 fn read(file: &StoreFile) -> Result<Vec<String>, TlsError> {
     let failed = |reason: String| TlsError::new(file, reason);
     let text = read_private(&file.path).map_err(failed)?;
+    znodefs::text_file::check_lines(&text, &['#']).map_err(failed)?;
     let lines = text.lines().map(str::trim);
     let secrets: Vec<String> =
         lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(Into::into).collect();
@@ -205,5 +206,22 @@ impl ClientCertVerifier for SecretVerifier {
 
     fn requires_raw_public_keys(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise all secrets of random bytes would be nearly the same row of U+FFFD.
+    #[test]
+    fn invalid_bytes_are_an_error_only_outside_comments() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let store = StoreFile::new(file.path(), "secret");
+        std::fs::write(&file, [&b"# gr\xfcn\n"[..], &[b'a'; 44]].concat()).unwrap();
+        assert_eq!(read(&store).unwrap(), ["a".repeat(44)]);
+        std::fs::write(&file, [0xfc; 44]).unwrap();
+        let expected = format!("line 1: {}", znodefs::text_file::Undecodable);
+        assert_eq!(read(&store).unwrap_err().reason, expected);
     }
 }
