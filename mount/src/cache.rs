@@ -4,7 +4,7 @@
 
 mod directory_times;
 mod expiring;
-mod file_times;
+pub(crate) mod file_times;
 pub(crate) mod inode_table;
 pub(crate) mod journal;
 pub(crate) mod listing;

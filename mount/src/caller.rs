@@ -68,13 +68,13 @@ use nix::errno::Errno;
 use nix::unistd::Pid;
 use procfs_core::process::{Stat, Status};
 use procfs_core::{FromBufRead, FromRead};
+use serde::{Deserialize, Serialize};
 
-use crate::formats::{convert, v1};
 use crate::kernel::system::share_descriptors;
 use crate::kernel::{InodeNo, NO_PROCESS, NO_THREAD, RawPid, ThreadId};
 
 /// The user, group and thread behind a request of the kernel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {
     /// The effective user ID.
     pub uid: u32,
@@ -319,8 +319,6 @@ pub(crate) fn exists(thread: ThreadId) -> bool {
     thread != NO_THREAD
         && nix::sys::signal::kill(Pid::from_raw(thread as i32), None) != Err(Errno::ESRCH)
 }
-
-convert!(struct Caller = v1::Caller { uid, gid, thread });
 
 #[cfg(test)]
 mod tests {

@@ -44,9 +44,9 @@ pub mod take_over {
     use znodefs::Zxid;
 
     use super::{Caller, Filesystem, LockRequest, Result};
-    use crate::formats::{Decoder, encode};
     use crate::fuse::call::Call;
     use crate::kernel::RequestId;
+    use crate::kernel::state::{decode, encode};
 
     pub async fn pause_replay(fs: &Filesystem) -> impl Send + use<> {
         fs.replayer.pause().await
@@ -55,14 +55,13 @@ pub mod take_over {
     /// Returns the encoded state for a take-over, or `None` unless a successor can continue all
     /// `calls` pending calls.
     pub fn save(fs: &Filesystem, calls: usize) -> Option<Vec<u8>> {
-        fs.can_save(calls).then(|| encode(fs.save()).expect("an encodable state"))
+        fs.can_save(calls).then(|| encode(&fs.save()).expect("an encodable state"))
     }
 
     /// Loads a predecessor's state. `missed_after` is the zxid after which watch events were lost,
     /// if any.
     pub fn load(fs: &Filesystem, saved: &[u8], missed_after: Option<Zxid>) {
-        let (saved, extensions) = Decoder(saved).state().expect("a saved state");
-        fs.load(saved, extensions).resume(fs);
+        fs.load(decode(saved).expect("a saved state")).resume(fs);
         if let Some(zxid) = missed_after {
             fs.cache.lock().miss_events_after(zxid);
         }

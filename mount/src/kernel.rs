@@ -5,6 +5,7 @@
 pub(crate) mod mutex;
 #[cfg(test)]
 pub(crate) mod paused;
+pub(crate) mod state;
 pub(crate) mod system;
 
 use std::io;

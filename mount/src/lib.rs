@@ -15,7 +15,6 @@ mod caller;
 mod events;
 mod failure;
 mod files;
-mod formats;
 mod fuse;
 #[cfg(any(test, feature = "harness"))]
 pub mod harness;

@@ -28,14 +28,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
 use znodefs::client::{Error, Operations, Reply, SessionState};
 use znodefs::recipe::EventHub;
 use znodefs::wire::{FRAME_LENGTH_MAX_DEFAULT, Request};
 use znodefs::{SessionId, Stat, Zxid};
 
-use crate::formats::Convert;
-use crate::formats::v1::SavedTree;
-use crate::formats::v7::Format7;
 use crate::kernel::{Timer, Waiting};
 use crate::options::Behavior;
 use acl_table::holder_names;
@@ -147,6 +145,12 @@ pub(crate) struct Tree {
     /// The mount options that all layers can read. Set by `Filesystem::configure`.
     pub options: Arc<RwLock<Behavior>>,
     shared: Arc<Shared>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedTree {
+    markers: once::Idle,
+    stale: Option<stale::SavedStale>,
 }
 
 #[derive(Default)]
@@ -315,16 +319,15 @@ impl Tree {
 
     /// Returns the markers of the session for a take-over, and the cache of `-o stale`, which
     /// cannot be read again during an outage.
-    pub(crate) fn save(&self) -> (SavedTree, Format7) {
-        let markers = self.shared.markers.0.lock().to_saved();
-        let (stale, v7) = self.stale().map(|stale| stale.save()).unzip();
-        (SavedTree { markers, stale }, v7.unwrap_or_default())
+    pub(crate) fn save(&self) -> SavedTree {
+        let markers = self.shared.markers.0.lock().clone();
+        SavedTree { markers, stale: self.stale().map(|stale| stale.save()) }
     }
 
-    pub(crate) fn load(&self, saved: SavedTree, v7: Format7) {
-        *self.shared.markers.0.lock() = Convert::from_saved(saved.markers);
+    pub(crate) fn load(&self, saved: SavedTree) {
+        *self.shared.markers.0.lock() = saved.markers;
         if let Some((stale, saved)) = self.stale().zip(saved.stale) {
-            stale.load(saved, v7);
+            stale.load(saved);
         }
     }
 }

@@ -9,11 +9,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 use znodefs::{Stat, Zxid};
 
-use super::journal::hash;
-use crate::formats::v1::SavedTimes;
-use crate::formats::{Convert, convert, v1};
 use crate::options::limit::Limit;
 
 const DIRECTORIES_MAX: Limit = Limit::new(1 << 16, 2);
@@ -25,6 +24,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES_MAX: usize = 1024;
 
 /// The last changes of directories. Durations are times of the monotonic clock.
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct DirectoryTimes {
     /// Each directory's last change and LRU counter, by the hash of its path. Entries outlive a
     /// tree walk, so allocating a path for each would fragment the heap.
@@ -36,7 +36,7 @@ pub(crate) struct DirectoryTimes {
     samples: Vec<(Zxid, Duration)>,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct LastChange {
     at: Duration,
     /// Whether a watch event has set `at` since `pzxid` and `mtime` were last computed.
@@ -45,6 +45,11 @@ struct LastChange {
     reported: Option<Zxid>,
     pzxid: Option<Zxid>,
     mtime: i64,
+}
+
+/// Returns the key of a directory. Keys cross a take-over, so the function is a specified one.
+fn hash(path: &str) -> u64 {
+    xxh3_64(path.as_bytes())
 }
 
 impl DirectoryTimes {
@@ -168,29 +173,7 @@ impl DirectoryTimes {
             self.complete_since = self.complete_since.max(dropped.at + Duration::from_millis(1));
         }
     }
-
-    pub(crate) fn save(&self) -> SavedTimes {
-        let mut by_use: Vec<_> = self.directories.iter().collect();
-        by_use.sort_unstable_by_key(|(_, (_, used))| *used);
-        let directories =
-            by_use.into_iter().map(|(key, (last, _))| (*key, last.to_saved())).collect();
-        SavedTimes {
-            directories,
-            complete_since: self.complete_since,
-            samples: self.samples.clone(),
-        }
-    }
-
-    pub(crate) fn load(&mut self, saved: SavedTimes) {
-        self.complete_since = saved.complete_since;
-        self.samples = saved.samples;
-        for (key, last) in saved.directories {
-            *self.touch(key) = LastChange::from_saved(last);
-        }
-    }
 }
-
-convert!(struct LastChange = v1::LastChange { at, is_pending, reported, pzxid, mtime });
 
 #[cfg(test)]
 mod tests {

@@ -7,9 +7,8 @@
 use std::num::NonZeroUsize;
 
 use lru::LruCache;
+use serde::{Deserialize, Serialize};
 use znodefs::{Stat, Zxid};
-
-use crate::formats::{Convert, convert, v6};
 
 const FILES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 
@@ -17,8 +16,8 @@ const FILES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 /// change of the data.
 pub(crate) struct FileTimes(LruCache<(Zxid, Zxid), ShownTimes>);
 
-#[derive(Clone, Copy)]
-struct ShownTimes {
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct ShownTimes {
     mtime: i64,
     /// How many changes of the ACL do not count for the ctime.
     hidden_acls: i32,
@@ -47,15 +46,13 @@ impl FileTimes {
         })
     }
 
-    pub(crate) fn save(&self) -> Vec<((Zxid, Zxid), v6::ShownTimes)> {
-        self.0.iter().rev().map(|(key, shown)| (*key, shown.to_saved())).collect()
+    pub(crate) fn save(&self) -> Vec<((Zxid, Zxid), ShownTimes)> {
+        self.0.iter().rev().map(|(key, shown)| (*key, *shown)).collect()
     }
 
-    pub(crate) fn load(&mut self, saved: Vec<((Zxid, Zxid), v6::ShownTimes)>) {
+    pub(crate) fn load(&mut self, saved: Vec<((Zxid, Zxid), ShownTimes)>) {
         for (key, shown) in saved {
-            self.0.put(key, ShownTimes::from_saved(shown));
+            self.0.put(key, shown);
         }
     }
 }
-
-convert!(struct ShownTimes = v6::ShownTimes { mtime, hidden_acls });

@@ -15,13 +15,14 @@ mod former_names;
 mod lifecycle;
 mod numbers;
 pub(crate) mod retired;
-mod saved;
+pub(super) mod saved;
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use znodefs::{Acl, Stat, Zxid};
 
 use crate::cache::journal::Moment;
@@ -58,7 +59,7 @@ impl Dentry<'_> {
 }
 
 /// An inode that the kernel holds.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Inode {
     pub number: InodeNo,
     /// The inode number of the parent directory, or its own for the root.
@@ -93,6 +94,7 @@ pub(crate) struct Inode {
     /// The number of lookups that the kernel has not forgotten.
     lookups: u64,
     /// When the kernel last got the inode's attributes; `None` if that was before a take-over.
+    #[serde(skip)]
     pub(super) shown_at: Option<Duration>,
 }
 
@@ -577,14 +579,6 @@ impl InodeTable {
         self.retired.remove(&number);
         self.removed_files.remove(&number);
         Some(forgotten)
-    }
-
-    /// Returns the directories that are not in the table although their entries are. That happens
-    /// after a take-over from version 0.3.
-    pub(super) fn missing_directories(&self) -> BTreeSet<String> {
-        let lacking = self.names.iter().filter(|(parent, _)| self.get(**parent).is_none());
-        let entries = lacking.filter_map(|(_, names)| self.get(*names.values().next()?));
-        entries.filter_map(|entry| Some(znodefs::path::parent(&entry.path)?.into())).collect()
     }
 
     /// Updates an inode's znode. `None` or another czxid means that the znode was deleted; the

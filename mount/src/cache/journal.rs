@@ -5,16 +5,16 @@
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
 
+use serde::{Deserialize, Serialize};
 use znodefs::path;
 
-use crate::formats::{convert, v1};
 use crate::options::limit::Limit;
 
 /// The number of changes to remember.
 const LENGTH_MAX: Limit = Limit::new(4096, 6);
 
 /// A point in the order of changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moment(u64);
 
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub(crate) struct Journal {
     is_stale: bool,
 }
 
-pub(super) fn hash(path: &str) -> u64 {
+fn hash(path: &str) -> u64 {
     foldhash::quality::FixedState::default().hash_one(path)
 }
 
@@ -168,8 +168,6 @@ impl Journal {
         Journal { clock: last.0 + 1, ..Journal::default() }
     }
 }
-
-convert!(struct Moment = v1::Moment { 0 });
 
 #[cfg(test)]
 mod tests {

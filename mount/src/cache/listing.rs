@@ -2,9 +2,9 @@
 //! start. The types of the entries are determined in batches. No I/O.
 
 use fuser::FileType;
+use serde::{Deserialize, Serialize};
 
 use crate::cache::journal::Moment;
-use crate::formats::{convert, v1};
 use crate::kernel::InodeNo;
 use crate::naming;
 use crate::options::limit::Limit;
@@ -33,7 +33,7 @@ const FIRST_BATCH: Limit = Limit::new(512, 1);
 const BATCH: Limit = Limit::new(1 << 14, 2);
 
 /// A directory entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Item {
     pub name: String,
     /// The znode's name; `None` for the directory's own data.
@@ -42,7 +42,7 @@ pub(crate) struct Item {
 }
 
 /// The type of an entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum EntryKind {
     Unknown,
     /// The entry was deleted after the directory was listed.
@@ -52,7 +52,7 @@ pub(crate) enum EntryKind {
 }
 
 /// The names in a directory.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct DirectoryListing {
     /// The entries except `.` and `..`.
     pub items: Vec<Item>,
@@ -97,10 +97,6 @@ impl DirectoryListing {
         }
     }
 }
-
-convert!(struct DirectoryListing = v1::DirectoryListing { items, taken });
-convert!(struct Item = v1::Item { name, znode_name, kind });
-convert!(enum EntryKind = v1::EntryKind { Unknown, Gone, Known(shape, number) });
 
 #[cfg(test)]
 mod tests {

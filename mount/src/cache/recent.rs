@@ -6,9 +6,9 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::Moment;
-use crate::formats::v1::SavedRecent;
-use crate::formats::{Convert, Map, v1};
 use crate::kernel::mutex::Mutex;
 use crate::kernel::{InodeNo, ThreadId};
 use crate::options::limit::Limit;
@@ -17,7 +17,7 @@ use crate::options::limit::Limit;
 const ENTRIES_MAX: Limit = Limit::new(1024, 32);
 
 /// What a thread has done with an inode.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Act {
     /// The thread has looked the inode up as `NAME@eph` or the like, so the commits of its next
     /// open also cause inotify events for `NAME`. The record has no timeout: it lasts until that
@@ -43,11 +43,11 @@ pub(crate) enum Act {
 }
 
 /// The last act of each kind by thread.
-#[derive(Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Recent(Mutex<HashMap<(ThreadId, Act), Entry>>);
 
 /// One act of a thread.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 struct Entry {
     inode: InodeNo,
     time: Duration,
@@ -64,6 +64,10 @@ impl Entry {
 }
 
 impl Recent {
+    pub(crate) fn load(&self, saved: Recent) {
+        *self.0.lock() = saved.0.into_inner();
+    }
+
     pub(crate) fn record(
         &self,
         thread: ThreadId,
@@ -104,63 +108,6 @@ impl Recent {
         let mut entries = self.0.lock();
         entries.get(&(thread, act)).is_some_and(|entry| entry.inode == inode)
             && entries.remove(&(thread, act)).is_some()
-    }
-
-    /// Converts the table for a take-over. The format also holds `refusals`, the expected ESTALE
-    /// retries, as thread, inode and time.
-    pub(crate) fn save(
-        &self,
-        refusals: Vec<(ThreadId, InodeNo, Duration)>,
-        asked: Moment,
-    ) -> SavedRecent {
-        let mut saved = Vec::new();
-        for ((thread, act), entry) in &*self.0.lock() {
-            if let Some((_, saved_act)) = SAVED_ACTS.iter().find(|(working, _)| working == act) {
-                saved.push(((*thread, *saved_act), entry.to_saved()));
-            }
-        }
-        for (thread, inode, time) in refusals {
-            saved.push(((thread, v1::Act::Repeats), Entry { inode, time, asked }.to_saved()));
-        }
-        SavedRecent(Map(saved))
-    }
-
-    /// Restores the table after a take-over. Returns the expected ESTALE retries, as thread, inode
-    /// and time.
-    pub(crate) fn load(
-        &self,
-        SavedRecent(Map(saved)): SavedRecent,
-    ) -> Vec<(ThreadId, InodeNo, Duration)> {
-        let mut refusals = Vec::new();
-        for ((thread, act), entry) in saved {
-            let entry = Entry::from_saved(entry);
-            if act == v1::Act::Repeats {
-                refusals.push((thread, entry.inode, entry.time));
-            } else if let Some((act, _)) = SAVED_ACTS.iter().find(|(_, saved)| *saved == act) {
-                self.0.lock().insert((thread, *act), entry);
-            }
-        }
-        refusals
-    }
-}
-
-const SAVED_ACTS: [(Act, v1::Act); 5] = [
-    (Act::FoundBySuffix, v1::Act::FoundBySuffix),
-    (Act::LookedUp, v1::Act::LookedUp),
-    (Act::Opened, v1::Act::Opened),
-    (Act::CreatedIn, v1::Act::CreatedIn),
-    (Act::CreatedDirectory, v1::Act::CreatedDirectory),
-];
-
-impl Convert for Entry {
-    type Saved = v1::RecentEntry;
-
-    fn to_saved(&self) -> v1::RecentEntry {
-        v1::RecentEntry(self.inode, self.time, self.asked.to_saved())
-    }
-
-    fn from_saved(v1::RecentEntry(inode, time, asked): v1::RecentEntry) -> Entry {
-        Entry { inode, time, asked: Moment::from_saved(asked) }
     }
 }
 

@@ -26,7 +26,7 @@ pub(crate) mod tasks;
 mod tests;
 pub(crate) mod validity;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -99,11 +99,6 @@ pub(crate) struct KernelView {
     /// The last transaction that has created or set a znode. A rename writes its target before it
     /// deletes its source, so a deletion with a later zxid is not part of one.
     last_written: Option<Zxid>,
-    /// The ancestors of watched inodes that the predecessor's inode table lacked. They must be
-    /// looked up again.
-    unreachable: BTreeSet<String>,
-    /// How many of the `unreachable` directories are being looked up.
-    revealing: usize,
     options: ViewOptions,
     pub(super) effects: Effects,
     status: StatusWatch,
@@ -142,8 +137,6 @@ impl KernelView {
             relays: Default::default(),
             forgotten: HashMap::new(),
             last_written: None,
-            unreachable: BTreeSet::new(),
-            revealing: 0,
             options,
             effects: Effects::default(),
             status: StatusWatch::Unseen,

@@ -30,11 +30,6 @@ impl MountEntry {
         Some((self.option("user_id")?.parse().ok()?, self.option("group_id")?.parse().ok()?))
     }
 
-    /// Returns whether the kernel admits other users than the owner to a FUSE mount.
-    pub(crate) fn is_shared(&self) -> bool {
-        self.options.contains_key("allow_other")
-    }
-
     fn option(&self, name: &str) -> Option<&str> {
         self.options.get(name)?.as_deref()
     }

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::descriptors::Scans;
 use super::{Caller, execve};
-use crate::formats::{convert, v1};
 use crate::kernel::Waiting;
 use crate::kernel::{InodeNo, RawPid, ThreadId};
 
@@ -153,6 +152,3 @@ pub(crate) async fn inspect<T: Default + Send + 'static>(
     let processes = processes.clone();
     execve::run(Vec::new(), move || ask(&*processes)).await
 }
-
-convert!(struct Opening = v1::Opening { inode, thread, time });
-convert!(struct ProcessId = v1::ProcessId { pid, started });

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use znodefs::{Stat, Zxid, path};
 
-use crate::formats::{convert, v1};
 use crate::options::limit::Limit;
 use crate::tree::Shape;
 use survey::Survey;
@@ -22,7 +22,7 @@ pub(crate) use survey::Ticket;
 pub(crate) const KINDS_MAX: Limit = Limit::new(1 << 12, 2);
 
 /// The file type of a znode, as inotify watchers know it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AnnouncedKind {
     #[default]
     Unknown,
@@ -43,7 +43,7 @@ impl AnnouncedKind {
 }
 
 /// A znode as programs know it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Child {
     /// The transaction that created the znode, or 0 if unknown.
     pub czxid: Zxid,
@@ -84,7 +84,7 @@ impl Child {
     }
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct AnnouncedDirectory {
     children: BTreeMap<Box<str>, Child>,
     /// Whether all children are known.
@@ -96,11 +96,12 @@ struct AnnouncedDirectory {
     /// type of short-lived znodes.
     gets_files: bool,
     first_listing: FirstListing,
+    #[serde(skip)]
     survey: Survey,
 }
 
 /// The state of a program's first listing of a directory, with the time at which that state began.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) enum FirstListing {
     #[default]
     NotYet,
@@ -115,7 +116,7 @@ const LISTING_TIME_MAX: Duration = Duration::from_secs(2);
 const WATCHING_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The state reported to local programs.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Announced {
     directories: BTreeMap<Arc<str>, AnnouncedDirectory>,
     names: usize,
@@ -433,24 +434,6 @@ impl Announced {
         self.names
     }
 }
-
-convert! {
-    struct Announced = v1::Announced {
-        directories, names, unsurveyed, reported_up_to, misses, may_be_restored, due, seen
-    }
-    unsaved { surveys }
-    obsolete { names_max: 1 << 18 }
-}
-convert! {
-    struct AnnouncedDirectory = v1::AnnouncedDirectory {
-        children, is_complete, is_outdated, gets_files, first_listing
-    }
-    unsaved { survey }
-    obsolete { attempts: 0 }
-}
-convert!(struct Child = v1::Child { czxid, mzxid, kind, has_data });
-convert!(enum AnnouncedKind = v1::AnnouncedKind { Unknown, File, Directory });
-convert!(enum FirstListing = v1::FirstListing { NotYet, Open(at), Closed(at) });
 
 #[cfg(test)]
 mod tests {

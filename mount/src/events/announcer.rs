@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use znodefs::client::SessionState;
 use znodefs::{Zxid, path};
 
@@ -13,7 +14,7 @@ use super::remote_changes::{ChangeNo, LocalChange, PendingChange, RemoteChanges}
 use crate::tree::{Shape, Znode};
 
 /// The state that was reported to programs, and the changes that are still to be reported.
-#[derive(Default)]
+#[derive(Default, Clone, Serialize, Deserialize)]
 pub(crate) struct Announcer {
     pub announced: Announced,
     pub changes: RemoteChanges,
@@ -40,11 +41,10 @@ pub(crate) struct Replayed {
 
 impl Announcer {
     /// Continues the work of a predecessor, whose tasks no longer exist.
-    pub(crate) fn resume(mut announced: Announced, mut changes: RemoteChanges) -> Announcer {
-        announced.survey_again();
-        changes.take_back();
-        let is_comparison_due = announced.missed().is_some();
-        Announcer { announced, changes, is_comparison_due, ..Announcer::default() }
+    pub(crate) fn resume(&mut self) {
+        self.announced.survey_again();
+        self.changes.take_back();
+        self.is_comparison_due = self.announced.missed().is_some();
     }
 
     /// Records an event, and whether it is known to be the last of its transaction.

@@ -9,13 +9,12 @@
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
 use znodefs::Zxid;
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{CreateMode, EventType, Request};
 
-use crate::formats::{convert, v1};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum ZnodeChangeKind {
     Created,
     Deleted,
@@ -252,8 +251,6 @@ fn add_effects(request: &Request<'_>, effects: &mut Vec<ExpectedChange>) {
         _ => {}
     }
 }
-
-convert!(enum ZnodeChangeKind = v1::ZnodeChangeKind { Created, Deleted, Changed });
 
 #[cfg(test)]
 mod tests {

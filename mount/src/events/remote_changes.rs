@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use znodefs::{Zxid, path};
 
 use super::echo::ZnodeChangeKind;
 use super::rename_detector::Rename;
-use crate::formats::{convert, v1};
 use crate::tree::Shape;
 
 /// The sequence number of a change in the queue.
@@ -36,7 +36,7 @@ impl Default for Limits {
 }
 
 /// Consecutive changes of a znode, of which only the first and last state matter.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PendingChange {
     /// Whether the znode existed before: the first creation or deletion was a deletion.
     pub was_there: bool,
@@ -133,7 +133,7 @@ pub(crate) enum Replay {
 
 /// What a local program has done with a path. The kernel sends that inotify event at once, so it
 /// *overtakes* the queued remote changes of the path.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum LocalChange {
     Created,
     /// A file was renamed onto the path.
@@ -142,7 +142,7 @@ pub(crate) enum LocalChange {
     Removed,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct ChangeQueue {
     numbers: VecDeque<ChangeNo>,
     /// The sequence number of the last change in the batch that is being replayed.
@@ -150,7 +150,7 @@ struct ChangeQueue {
 }
 
 /// The queued changes of a znode.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct History {
     numbers: VecDeque<ChangeNo>,
     replayed: Option<Zxid>,
@@ -163,7 +163,7 @@ struct History {
 }
 
 /// All changes to replay. They stay here until they are finished.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct RemoteChanges {
     changes: BTreeMap<ChangeNo, (Arc<str>, PendingChange)>,
     directories: HashMap<Arc<str>, ChangeQueue>,
@@ -175,10 +175,12 @@ pub(crate) struct RemoteChanges {
     overtaken_targets: HashMap<ChangeNo, LocalChange>,
     /// For each local call that is about to give a znode its inode, `next_number` at the start of
     /// the call. Renames from that number on wait for the call.
+    #[serde(skip)]
     arrivals: Vec<ChangeNo>,
     /// Directories with changes that are not being replayed.
     ready: VecDeque<Arc<str>>,
     next_number: ChangeNo,
+    #[serde(skip)]
     pub limits: Limits,
 }
 
@@ -566,27 +568,6 @@ impl RemoteChanges {
             self.done(directory);
         }
     }
-}
-
-convert! {
-    struct RemoteChanges = v1::RemoteChanges {
-        changes, directories, znodes, renames, ready, next_number
-    }
-    unsaved { overtaken_targets, arrivals, limits }
-}
-convert! {
-    struct PendingChange = v1::PendingChange {
-        was_there, last, is_changed, zxid, compared, after, attempts
-    }
-    renamed { suffixed: announced }
-    unsaved { omits_close }
-}
-convert!(struct ChangeQueue = v1::ChangeQueue { numbers, taken });
-convert! {
-    struct History = v1::History {
-        numbers, replayed, overtaken_below
-    }
-    unsaved { overtaken_by, merges_from }
 }
 
 #[cfg(test)]

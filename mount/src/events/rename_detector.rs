@@ -9,14 +9,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use znodefs::{Zxid, path};
 
 use super::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::remote_changes::ChangeNo;
-use crate::formats::{convert, v1};
 
 /// A remote rename.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rename {
     pub from: Arc<str>,
     pub to: Arc<str>,
@@ -48,7 +48,7 @@ pub(crate) enum Detected {
     Mistake,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Stage {
     /// No event so far, except perhaps the deletion of a target that is being replaced.
     #[default]
@@ -64,19 +64,18 @@ pub(crate) enum Stage {
 }
 
 /// Matches the watch events of the latest transaction against the pattern of a rename.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct RenameDetector {
     zxid: Zxid,
     stage: Stage,
     target: String,
     first: ChangeNo,
-    /// `None` if a take-over came in the middle of the transaction's events.
-    names: Option<Names>,
+    names: Names,
     deletion: Option<ChangeNo>,
 }
 
 /// The paths that a transaction has created below its target, and those that it has deleted since.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Names {
     created: BTreeSet<String>,
     deleted: Vec<String>,
@@ -106,7 +105,7 @@ impl RenameDetector {
         if is_first {
             self.stage = Stage::Start;
             znode.clone_into(&mut self.target);
-            self.names = Some(Names::default());
+            self.names = Names::default();
             self.deletion = (change.kind == Deleted).then_some(number);
         }
 
@@ -121,9 +120,7 @@ impl RenameDetector {
                 Stage::Target { is_kept: change.kind == Changed, below: 0 }
             }
             (Stage::Target { is_kept: false, below }, Created) if is_within => {
-                if let Some(names) = &mut self.names {
-                    names.created.insert(znode.into());
-                }
+                self.names.created.insert(znode.into());
                 Stage::Target { is_kept: false, below: below + 1 }
             }
             (Stage::Target { is_kept, below: 0 }, Deleted) if !is_within => {
@@ -131,15 +128,13 @@ impl RenameDetector {
                 let to = self.target.as_str().into();
                 let first = self.first;
                 let rename = Rename { from, to, zxid, keeps_target: is_kept, first };
-                if self.names.take().is_none_or(|names| names.agree(&rename)) {
+                if std::mem::take(&mut self.names).agree(&rename) {
                     finding = Detected::Rename(rename);
                 }
                 Stage::Complete
             }
             (Stage::Target { is_kept, below }, Deleted) if !is_within => {
-                if let Some(names) = &mut self.names {
-                    names.deleted.push(znode.into());
-                }
+                self.names.deleted.push(znode.into());
                 Stage::Target { is_kept, below: below - 1 }
             }
             (Stage::Target { is_kept: true, .. }, Deleted) if znode != self.target => {
@@ -155,15 +150,6 @@ impl RenameDetector {
         finding
     }
 }
-
-convert!(struct Rename = v1::Rename { from, to, zxid, keeps_target, first });
-convert! {
-    struct RenameDetector = v1::Renames {
-        zxid, stage, target, first
-    }
-    unsaved { names, deletion }
-}
-convert!(enum Stage = v1::Stage { Start, Target { is_kept, below }, Complete, Other });
 
 #[cfg(test)]
 mod tests {

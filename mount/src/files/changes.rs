@@ -1,10 +1,10 @@
 //! The uncommitted changes of an open file: writes, truncations and appends, which can be applied
 //! to any value of the znode. No I/O.
 
-use crate::formats::{convert, v1};
+use serde::{Deserialize, Serialize};
 
 /// Changes to a value, recorded independently of it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Changes {
     /// How many bytes of the old value survive the truncations; `None` keeps all.
     keep: Option<usize>,
@@ -16,7 +16,7 @@ pub(crate) struct Changes {
     appended: Vec<u8>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Extent {
     start: usize,
     bytes: Vec<u8>,
@@ -194,9 +194,6 @@ impl Changes {
         whole.then(|| std::mem::take(&mut extent.bytes))
     }
 }
-
-convert!(struct Changes = v1::Changes { keep, length_min, extents, appended });
-convert!(struct Extent = v1::Extent { start, bytes });
 
 #[cfg(test)]
 mod tests {

@@ -7,18 +7,17 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use znodefs::SessionId;
 
 use super::{FileHandle, OpenFiles};
 use crate::caller::Caller;
-use crate::formats::v5::SavedClose;
-use crate::formats::{Convert, convert, v5};
 use crate::kernel::mutex::{Mutex, order};
 use crate::kernel::{HandleNo, InodeNo};
 use crate::locks::table::LockKey;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Close {
     pub handle: HandleNo,
     /// The arguments of a `FLUSH`; `None` for a `RELEASE`.
@@ -38,6 +37,13 @@ struct Entry {
     is_kept: bool,
     /// Whether a task serves this close. False during a take-over, until the request is resumed.
     has_task: bool,
+}
+
+/// A queued close in a take-over.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedClose {
+    close: Close,
+    has_returned: bool,
 }
 
 #[derive(Default)]
@@ -137,17 +143,15 @@ impl CloseQueue {
     }
 
     pub(crate) fn save(&self) -> Vec<SavedClose> {
-        let save = |entry: &Entry| SavedClose {
-            close: entry.close.to_saved(),
-            has_returned: entry.has_returned,
-        };
+        let save =
+            |entry: &Entry| SavedClose { close: entry.close, has_returned: entry.has_returned };
         self.state.lock().entries.iter().map(save).collect()
     }
 
     pub(crate) fn load(&self, saved: Vec<SavedClose>, files: &OpenFiles) {
         for SavedClose { close, has_returned } in saved {
             let Some(file) = files.get(close.handle) else { continue };
-            let queued = self.push(Close::from_saved(close), file);
+            let queued = self.push(close, file);
             queued.with(|entry| {
                 entry.has_returned = has_returned;
                 entry.is_kept = true;
@@ -215,5 +219,3 @@ impl Drop for QueuedClose<'_> {
         self.queue.advanced.notify_waiters();
     }
 }
-
-convert!(struct Close = v5::Close { handle, flush });

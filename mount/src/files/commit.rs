@@ -105,7 +105,7 @@ pub(crate) struct Committer {
     pub(super) changes: AtomicU64,
     commits: AtomicU64,
     rewrites: Mutex<Rewrites, order::Rewrites>,
-    losses: Mutex<Losses>,
+    pub(super) losses: Mutex<Losses>,
     pub incomplete: Mutex<IncompleteFiles, order::Incomplete>,
 }
 

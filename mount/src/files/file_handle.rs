@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use fuser::Errno;
+use serde::{Deserialize, Serialize};
 use znodefs::SessionId;
 
 use super::handles::Handles;
@@ -12,7 +13,6 @@ use super::open_file::OpenFile;
 use crate::cache::Inode;
 use crate::caller::processes::Opening;
 use crate::failure::{Result, require};
-use crate::formats::{convert, v1};
 use crate::kernel::mutex::{Mutex, MutexGuard, order};
 use crate::kernel::{InodeNo, RawPid, ThreadId};
 use crate::locks::registry::Fence;
@@ -22,11 +22,13 @@ use crate::metadata::Times;
 pub(crate) type OpenFiles = Handles<FileHandle>;
 
 /// An open file of a znode.
+#[derive(Serialize, Deserialize)]
 pub struct FileHandle {
     pub inode: InodeNo,
     pub(crate) opening: Opening,
     pub(super) state: Mutex<OpenFile, order::FileState>,
     /// Serializes commits.
+    #[serde(skip)]
     pub(crate) committing: tokio::sync::Mutex<()>,
     /// The sequence numbers of this handle's last change and of its last truncation to zero. All
     /// handles share one counter, which orders their commits.
@@ -168,14 +170,14 @@ impl FileHandle {
 }
 
 /// The file lock that was acquired through a file handle, and has not been unlocked.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LockMark {
     pub fence: Arc<Fence>,
     pub process: RawPid,
 }
 
 /// The fences of the locks to which the pending changes of an open file belong.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Fences {
     pub all: Vec<Arc<Fence>>,
     /// The thread whose locks these are. `None` if the buffer has only a truncation that no holder
@@ -190,7 +192,7 @@ pub(crate) struct Fences {
 /// The key under which a handle caches the locks of its writer. The set of these locks changes with
 /// the lock registry, but also when the thread closes a file or its ID is reused. The mount cannot
 /// observe the last two, so the key also expires with each clock tick.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Writer {
     pub thread: ThreadId,
     pub generation: u64,
@@ -205,7 +207,7 @@ impl Fences {
 }
 
 /// The mtime and atime to store with a file's next commit, in nanoseconds since 1970.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct PendingTimes {
     /// `None` if the file was changed after the program had set this mtime.
     pub modified: Option<i128>,
@@ -220,8 +222,3 @@ impl PendingTimes {
         Times { modified, accessed: self.accessed, version, cversion: 0 }
     }
 }
-
-convert!(struct LockMark = v1::LockMark { fence, process });
-convert!(struct Fences = v1::Fences { all, writer } unsaved { unfenced });
-convert!(struct Writer = v1::Writer { thread, generation, tick });
-convert!(struct PendingTimes = v1::PendingTimes { modified, accessed });

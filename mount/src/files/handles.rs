@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use crate::formats::v1::SavedHandles;
+use serde::{Deserialize, Serialize};
+
 use crate::kernel::mutex::{Mutex, order};
 use crate::kernel::{HandleNo, InodeNo};
 
@@ -13,6 +14,13 @@ struct Tables<T> {
     last: HandleNo,
     by_handle: BTreeMap<HandleNo, (InodeNo, Arc<T>)>,
     by_inode: HashMap<InodeNo, Vec<Arc<T>>>,
+}
+
+/// The table in a take-over.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedHandles<T> {
+    last: HandleNo,
+    by_handle: BTreeMap<HandleNo, (InodeNo, Arc<T>)>,
 }
 
 impl<T> Default for Handles<T> {
@@ -65,26 +73,18 @@ impl<T> Handles<T> {
         self.0.lock().by_handle.len()
     }
 
-    pub(crate) fn save<S>(&self, save: impl Fn(&T) -> S) -> SavedHandles<S> {
+    /// Returns the table, whose entries are not copied: nothing may use them until it is encoded.
+    pub(crate) fn save(&self) -> SavedHandles<T> {
         let tables = self.0.lock();
-        let open = tables
-            .by_handle
-            .iter()
-            .map(|(handle, (inode, opened))| (*handle, *inode, save(opened)));
-        (tables.last, open.collect())
+        SavedHandles { last: tables.last, by_handle: tables.by_handle.clone() }
     }
 
-    /// Fills an empty table in a take-over. `load` converts each saved entry, given its inode
-    /// number.
-    pub(crate) fn load<S>(&self, saved: SavedHandles<S>, load: impl Fn(InodeNo, S) -> T) {
-        let (last, open) = saved;
-        let mut tables = self.0.lock();
-        tables.last = last;
-        for (handle, inode, saved) in open {
-            let opened = Arc::new(load(inode, saved));
-            tables.by_inode.entry(inode).or_default().push(opened.clone());
-            tables.by_handle.insert(handle, (inode, opened));
+    pub(crate) fn load(&self, SavedHandles { last, by_handle }: SavedHandles<T>) {
+        let mut by_inode = HashMap::<_, Vec<_>>::new();
+        for (inode, opened) in by_handle.values() {
+            by_inode.entry(*inode).or_default().push(opened.clone());
         }
+        *self.0.lock() = Tables { last, by_handle, by_inode };
     }
 }
 

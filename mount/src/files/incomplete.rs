@@ -7,10 +7,10 @@
 use std::num::NonZeroUsize;
 
 use lru::LruCache;
+use serde::{Deserialize, Serialize};
 use znodefs::{Stat, Zxid};
 
 use crate::caller::processes::Opening;
-use crate::formats::{Convert, convert, v6};
 
 const FILES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 
@@ -18,8 +18,8 @@ const FILES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 pub(crate) struct IncompleteFiles(LruCache<String, Gap>);
 
 /// The record that a file lacks data.
-#[derive(Clone, Copy)]
-struct Gap {
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Gap {
     /// A znode with a later mzxid has been written again.
     as_of: Zxid,
     /// The open file that has lost the data. Its further writes do not fill the gap, unless they
@@ -75,15 +75,13 @@ impl IncompleteFiles {
         }
     }
 
-    pub(crate) fn save(&self) -> Vec<(String, v6::Gap)> {
-        self.0.iter().rev().map(|(path, gap)| (path.clone(), gap.to_saved())).collect()
+    pub(crate) fn save(&self) -> Vec<(String, Gap)> {
+        self.0.iter().rev().map(|(path, gap)| (path.clone(), *gap)).collect()
     }
 
-    pub(crate) fn load(&mut self, saved: Vec<(String, v6::Gap)>) {
+    pub(crate) fn load(&mut self, saved: Vec<(String, Gap)>) {
         for (path, gap) in saved {
-            self.0.put(path, Gap::from_saved(gap));
+            self.0.put(path, gap);
         }
     }
 }
-
-convert!(struct Gap = v6::Gap { as_of, writer });

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use znodefs::escape;
 
 /// How long a loss of buffered data stays listed in `@status/problems`.
@@ -13,17 +14,18 @@ const LISTED_MAX: usize = 16;
 const REFUSAL: &str = "; its rename was refused (write it again, or remove it)";
 
 /// The buffered data that this mount has had to drop. No I/O; time is an input.
-#[derive(Default)]
+#[derive(Default, Clone, Serialize, Deserialize)]
 pub(super) struct Losses {
     pub count: usize,
     /// The last loss of each path, oldest first.
     latest: VecDeque<Loss>,
 }
 
+#[derive(Clone, Serialize, Deserialize)]
 struct Loss {
     path: Arc<str>,
-    /// `None` if a refused rename has listed the path again after the reason was forgotten: in a
-    /// take-over, by a rename, or through many newer losses.
+    /// `None` if a refused rename has listed the path again after the reason was forgotten: by a
+    /// rename, or through many newer losses.
     reason: Option<String>,
     was_rename_refused: bool,
     time: Duration,

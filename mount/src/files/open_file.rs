@@ -7,16 +7,16 @@ pub(super) mod usage;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::changes::Changes;
-use crate::formats::{convert, v1};
 use crate::kernel::{NO_PROCESS, RawPid, ThreadId};
 use crate::tree::Content;
 use stream::Stream;
 use usage::{EarlyLook, Usage};
 
 /// How a file was opened.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct OpenMode {
     pub read: bool,
     pub write: bool,
@@ -50,7 +50,7 @@ impl OpenMode {
 }
 
 /// A value of the znode with its version.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Value {
     /// The data. Null counts as empty.
     pub data: Bytes,
@@ -131,7 +131,7 @@ pub(crate) enum CommitExtent {
 pub(crate) struct TooLarge;
 
 /// How much of its value a program has read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Progress {
     #[default]
     Nothing,
@@ -140,7 +140,7 @@ pub(crate) enum Progress {
 }
 
 /// Where reads and writes take place.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) enum Position {
     /// At the kernel's offset.
     #[default]
@@ -153,7 +153,7 @@ pub(crate) enum Position {
 }
 
 /// How the file came to be open.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Origin {
     #[default]
     Existing,
@@ -165,7 +165,7 @@ pub(crate) enum Origin {
 }
 
 /// The buffer of one file handle.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct OpenFile {
     mode: OpenMode,
     /// The process that opened the file for writing, or the thread that opened it for reading;
@@ -697,24 +697,6 @@ pub(crate) fn slice(content: &Bytes, offset: usize, length: usize) -> Bytes {
     let start = offset.min(content.len());
     content.slice(start..start.saturating_add(length).min(content.len()))
 }
-
-convert! {
-    struct OpenFile = v1::OpenFile {
-        mode, opener, origin, position, value, progress, take_anew, detached, next_content, changes,
-        committing, is_new, starts_empty
-    }
-    unsaved { is_abandoned, promised_at, stream, look, usage }
-    obsolete { is_replaced: false }
-}
-convert! {
-    struct OpenMode = v1::OpenMode {
-        read, write, append, synchronous, write_through, truncate
-    }
-}
-convert!(enum Origin = v1::Origin { Existing, Privileged, Temporary });
-convert!(enum Position = v1::Position { Kernel, Name(rest), Cursor(offset) });
-convert!(struct Value = v1::Value { data, version });
-convert!(enum Progress = v1::Progress { Nothing, Part, All });
 
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use znodefs::client::{Client, Delivery, Error, FilterNews, Reply, SessionState};
 use znodefs::recipe::EventHub;
 use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
@@ -13,7 +14,6 @@ use znodefs::{SessionId, Zxid};
 
 use crate::cache::view::ViewInput;
 use crate::events::echo::EchoFilter;
-use crate::formats::{convert, v1};
 use crate::kernel::mutex::Mutex;
 use crate::ops::{Filesystem, locking};
 use crate::tree::stale::Stale;
@@ -186,7 +186,7 @@ pub struct EventStream {
 
 /// A position in the stream of watch events: the last zxid, and how many of its events have
 /// arrived. Events of markers are not counted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct EventPosition {
     zxid: Zxid,
     count: u32,
@@ -393,5 +393,3 @@ impl Drop for Unanswered {
         }
     }
 }
-
-convert!(struct EventPosition = v1::EventPosition { zxid, count });

@@ -6,10 +6,12 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
+use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
 use super::call::Call;
@@ -17,13 +19,21 @@ pub(crate) use super::gate::ClosedGate;
 use super::protocol::Protocol;
 use super::reply::Reply;
 use super::{FuseSession, Served};
-use crate::formats::Extensions;
-use crate::formats::v1::SavedMount;
+use crate::files::handles::SavedHandles;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::system::SystemTimer;
 use crate::ops::Filesystem;
-use crate::ops::saved::InheritedLocks;
+use crate::ops::saved::{InheritedLocks, SavedFilesystem};
 use crate::options::MountOptions;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedMount {
+    /// The time of the mount's monotonic clock.
+    now: Duration,
+    filesystem: SavedFilesystem,
+    status_files: SavedHandles<Bytes>,
+    protocol: Protocol,
+}
 
 impl SavedMount {
     /// Returns a clock that continues the predecessor's.
@@ -86,18 +96,13 @@ impl Served {
 
     /// Returns the state for a successor. Replay must be paused, and FUSE requests quiesced. No
     /// task may run afterwards, unless the result is discarded.
-    pub(crate) fn save(&self) -> (SavedMount, Extensions) {
-        let (filesystem, extensions) = self.filesystem.save();
-        let status_files = self.router.status.open.save(Bytes::clone);
-        (
-            SavedMount {
-                now: self.filesystem.tree.now(),
-                filesystem,
-                status_files,
-                protocol: self.protocol,
-            },
-            extensions,
-        )
+    pub(crate) fn save(&self) -> SavedMount {
+        SavedMount {
+            now: self.filesystem.tree.now(),
+            filesystem: self.filesystem.save(),
+            status_files: self.router.status.open.save(),
+            protocol: self.protocol,
+        }
     }
 }
 
@@ -116,11 +121,11 @@ impl Successor {
         options: MountOptions,
         device: File,
         helper: Option<ReplayHelper>,
-        (saved, extensions): (SavedMount, Extensions),
+        saved: SavedMount,
     ) -> io::Result<Successor> {
         let (served, session) = continue_session(filesystem, device, helper, saved.protocol)?;
-        served.router.status.open.load(saved.status_files, |_, text| text);
-        let inherited = served.filesystem.load(saved.filesystem, extensions);
+        served.router.status.open.load(saved.status_files);
+        let inherited = served.filesystem.load(saved.filesystem);
         Ok(Successor { served, session, options, inherited })
     }
 

@@ -165,7 +165,6 @@ impl Replayer {
             Task::ExpireNames(directory) => self.expire_names(&*kernel, directory).await,
             Task::Relay => Box::pin(self.relay(&*kernel)).await,
             Task::Locate(file, moved) => Box::pin(self.locate(&file, moved)).await,
-            Task::Reveal(directory) => self.reveal_with_retries(&*kernel, &directory).await,
             Task::Survey(directory) => {
                 Box::pin(self.survey(&directory)).await;
                 drop(slot);
@@ -212,20 +211,6 @@ impl Replayer {
         loop {
             let Some(names) = self.cache.lock().take_expiring(directory) else { return };
             kernel.expire_names(directory, names).await;
-        }
-    }
-
-    async fn reveal_with_retries(&self, kernel: &dyn Kernel, directory: &str) {
-        loop {
-            // Hold off a take-over: the successor would never release the lookup counts that pin
-            // the directories.
-            let replaying = self.replaying.read().await;
-            if Box::pin(self.reveal(kernel, directory)).await.is_ok() {
-                self.cache.lock().advance(ReplayProgress::Revealed);
-                return self.cache.wake_replayer();
-            }
-            drop(replaying);
-            self.tree.sleep(RETRY_PAUSE).await;
         }
     }
 

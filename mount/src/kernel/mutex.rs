@@ -11,6 +11,7 @@ use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
 
 use order::{Held, Leaf, Rank};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 #[derive(Debug)]
 pub(crate) struct Mutex<T, R: Rank = Leaf>(parking_lot::Mutex<T>, PhantomData<R>);
@@ -18,6 +19,10 @@ pub(crate) struct Mutex<T, R: Rank = Leaf>(parking_lot::Mutex<T>, PhantomData<R>
 impl<T, R: Rank> Mutex<T, R> {
     pub(crate) fn new(value: T) -> Self {
         Mutex(parking_lot::Mutex::new(value), PhantomData)
+    }
+
+    pub(crate) fn into_inner(self) -> T {
+        self.0.into_inner()
     }
 
     #[cfg_attr(debug_assertions, track_caller)]
@@ -30,6 +35,24 @@ impl<T, R: Rank> Mutex<T, R> {
 impl<T: Default, R: Rank> Default for Mutex<T, R> {
     fn default() -> Self {
         Mutex::new(T::default())
+    }
+}
+
+impl<T: Clone, R: Rank> Clone for Mutex<T, R> {
+    fn clone(&self) -> Self {
+        Mutex::new(self.lock().clone())
+    }
+}
+
+impl<T: Serialize, R: Rank> Serialize for Mutex<T, R> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.lock().serialize(serializer)
+    }
+}
+
+impl<'de, T: Deserialize<'de>, R: Rank> Deserialize<'de> for Mutex<T, R> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        T::deserialize(deserializer).map(Mutex::new)
     }
 }
 

@@ -16,7 +16,6 @@ use serde::de::DeserializeOwned;
 use znodefs::program::helper::Helper;
 
 use super::{Timer, Waiting};
-use crate::formats::encode;
 use crate::kernel::ThreadId;
 
 pub(crate) struct SystemTimer {
@@ -120,7 +119,8 @@ impl Role {
 
 /// Sends a message between the mount process and a [`Role`].
 pub(crate) fn send(pipe: &mut impl Write, message: impl Serialize) -> io::Result<()> {
-    pipe.write_all(&encode(message)?)?;
+    let bytes = bincode::serde::encode_to_vec(message, bincode::config::standard());
+    pipe.write_all(&bytes.map_err(io::Error::other)?)?;
     pipe.flush()
 }
 

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use znodefs::path::is_within;
 use znodefs::{SessionId, escape};
 
 use super::Locks;
 use super::registry::LockId;
-use crate::formats::{convert, v6};
 use crate::kernel::mutex::MutexGuard;
 
 /// How long a file stays listed unless it is made again.
@@ -23,7 +23,7 @@ const FILES_MAX: usize = 10_000;
 const ADVICE: &str = "create it again; 'znode register' does so by itself";
 
 /// The ephemeral files of this mount, live and expired. No I/O; time is an input.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize, Clone)]
 pub(crate) struct Ephemerals {
     session: SessionId,
     /// The files of `session`, by path.
@@ -36,7 +36,7 @@ pub(crate) struct Ephemerals {
     expired: BTreeMap<String, (Ephemeral, Duration)>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Ephemeral {
     /// The path without the counter of `@seq`.
     pub requested: String,
@@ -158,6 +158,3 @@ impl Locks {
         lines
     }
 }
-
-convert!(struct Ephemerals = v6::Ephemerals { session, live, expired } unsaved { deleted });
-convert!(struct Ephemeral = v6::Ephemeral { requested, lock });

@@ -6,16 +6,17 @@ mod file;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::caller::descriptors::Scans;
 use crate::caller::processes::{ProcessId, Processes};
-use crate::formats::{convert, v1};
 use crate::kernel::{InodeNo, RawPid};
 pub(crate) use file::LockedFile;
 
 /// How long a new lock may take to pass from `$(sudo mkdir …)` to its script.
 pub(crate) const HOLDER_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Holder {
     /// The lock's creator and its ancestors. The first that still runs is the holder: `mkdir`
     /// exits, and leaves its lock to the script.
@@ -155,11 +156,5 @@ impl Holder {
                 Finding { distance: distance(holder), settled: Some(settled) }
             }
         }
-    }
-}
-
-convert! {
-    enum Holder = v1::Holder {
-        Nearest(processes), File(file), Owner(file, process), Orphan(file, process)
     }
 }

@@ -1,11 +1,12 @@
 //! The locks that remain after a failed call, which `@status/problems` names while they exist.
 //!
 //! The mount does not remove them. A daemon may still need such a lock, and after a late removal
-//! `until rmdir lock` would never end. A take-over drops the list.
+//! `until rmdir lock` would never end.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use znodefs::client::Operations;
 use znodefs::{Stat, Zxid, escape};
 
@@ -19,7 +20,7 @@ const LISTED_MAX: usize = 64;
 const REMEDY: &str = "if no job needs it, remove it on this host or use 'znode locks --break'";
 
 /// The call that has failed.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Cause {
     Creation,
     Removal,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use fuser::Errno;
 use lru::LruCache;
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use znodefs::ErrorCode;
 use znodefs::client::{Error, Operations};
@@ -21,7 +22,6 @@ use super::table::{LockKey, LockPlan, LockTable, Range, Unlocked};
 use crate::caller::Caller;
 use crate::caller::signals::interrupted;
 use crate::failure::{Failure, Result, require};
-use crate::formats::{convert, v1};
 use crate::kernel::mutex::{Mutex, MutexGuard, order};
 use crate::kernel::{HandleNo, InodeNo, NO_PROCESS, RawPid, RequestId, ThreadId};
 use crate::tree::Tree;
@@ -41,7 +41,7 @@ const ENTERED_MAX: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 pub(crate) const UNKNOWN_HOLDER: &str = "0:";
 
 /// A lock request of a process.
-#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct LockRequest {
     pub key: LockKey,
     /// The file handle through which the lock is requested.
@@ -424,8 +424,6 @@ impl PendingLock {
         waiting.await.map_err(|error| self.queues.refusal(&self.queue, error))
     }
 }
-
-convert!(struct LockRequest = v1::LockRequest { key, handle, range, mode, process, waiting, is_flock });
 
 #[cfg(test)]
 mod tests {

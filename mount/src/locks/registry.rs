@@ -2,13 +2,12 @@
 //! A lost lock stays registered: first to fence its holder until that unlocks or removes it, and
 //! then so that the old holder's `rm` does not delete the next holder's znode. No I/O.
 
-mod saved;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use znodefs::path::is_within;
 use znodefs::{SessionId, Stat, Zxid};
@@ -29,12 +28,12 @@ const UNFENCED_MAX: usize = 10_000;
 /// How many earlier unfenced locks are remembered for one path.
 const OF_PATH_MAX: usize = 8;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct LockId(pub u64);
 
 /// Stops the writes that were made under a lock, and is raised when that lock is lost. Open files
 /// share it, since their buffers can outlast the lock.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Fence {
     pub id: LockId,
     /// The session with which the lock ends; `None` for a TTL.
@@ -52,7 +51,7 @@ impl Fence {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Lock {
     /// The path of the lock's znode, or of the locked file.
     pub path: String,
@@ -67,7 +66,7 @@ pub(crate) struct Lock {
     pub is_leaving: bool,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum LockKind {
     /// An flock(2) or fcntl(2) lock, with the range that an unlock must cover to lift the fence
     /// after a loss.
@@ -75,7 +74,7 @@ pub(crate) enum LockKind {
     Znode(LockZnode),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LockZnode {
     /// The path before a counter was appended or the znode was renamed.
     pub requested: String,
@@ -84,12 +83,12 @@ pub(crate) struct LockZnode {
     /// The process of `@pid=N`.
     pub process: Option<ProcessId>,
     pub is_directory: bool,
-    /// `None` after a take-over or a restart, since no format has this field.
+    /// `None` after a restart, since fence files lack this field.
     pub is_link: Option<bool>,
     /// Whether the znode provides mutual exclusion. False for a file like `web1@eph`,
     /// `member@pid=N` or `quiet@ttl=1h` that was created without `O_EXCL`.
     pub excludes: bool,
-    /// Whether a command like `mkdir -p` has created it. No format has this field.
+    /// Whether a command like `mkdir -p` has created it.
     pub is_registration: bool,
 }
 
@@ -151,13 +150,21 @@ impl Lock {
     }
 }
 
+/// What a restarted mount learns about a fenced lock of its predecessor.
+pub(crate) struct StoredLock {
+    pub path: String,
+    pub holder: Holder,
+    pub since: Duration,
+    pub kind: LockKind,
+}
+
 /// Persists the fenced locks, so that a restarted mount still stops their holders.
 pub(crate) trait FenceStore: Send {
     /// Stores a lock, or removes its record if `lock` is `None`.
     fn put(&mut self, id: LockId, lock: Option<&Lock>);
 }
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Registry {
     /// Increases whenever a fenced lock is taken, lost or given back. Also the source of lock IDs.
     generation: u64,
@@ -173,8 +180,10 @@ pub(crate) struct Registry {
     /// The lost and fenced locks whose holders have looked up their names, and found them gone.
     pub looked_up: BTreeSet<LockId>,
     /// Dropping a lock's sender cancels the task that waits for the lock's process to exit.
+    #[serde(skip)]
     tasks: BTreeMap<LockId, oneshot::Sender<()>>,
-    pub store: Option<Box<dyn FenceStore>>,
+    #[serde(skip)]
+    store: Option<Box<dyn FenceStore>>,
 }
 
 impl Registry {
@@ -277,8 +286,8 @@ impl Registry {
         }
     }
 
-    /// Returns a lock for a take-over or a fence file. No format has a field for the entry in
-    /// `takers`, so the holder's list of ancestors is cut off at that process.
+    /// Returns a lock for a fence file. That has no field for the entry in `takers`, so
+    /// the holder's list of ancestors is cut off at that process.
     fn exported(&self, id: LockId) -> Lock {
         let mut lock = self.locks[&id].clone();
         if let (Some(taker), Holder::Nearest(all)) = (self.takers.get(&id), &lock.holder) {
@@ -309,6 +318,42 @@ impl Registry {
     /// Returns the paths of the lock znodes that are held, whose deletion the mount must notice.
     pub(crate) fn held_paths(&self) -> impl Iterator<Item = &str> {
         self.all().filter(|lock| lock.znode().is_some() && !lock.is_lost()).map(|lock| &*lock.path)
+    }
+
+    /// Returns the registry without its tasks and its store, for a take-over.
+    pub(super) fn detached(&self) -> Registry {
+        Registry {
+            generation: self.generation,
+            session: self.session,
+            locks: self.locks.clone(),
+            by_path: self.by_path.clone(),
+            fenced: self.fenced.clone(),
+            takers: self.takers.clone(),
+            looked_up: self.looked_up.clone(),
+            tasks: BTreeMap::new(),
+            store: None,
+        }
+    }
+
+    /// Writes all fenced locks to a store, and keeps it up to date from now on.
+    pub(crate) fn set_store(&mut self, store: Box<dyn FenceStore>) {
+        self.store = Some(store);
+        for id in self.fenced.clone() {
+            self.save(id);
+        }
+    }
+
+    /// Adds a lock from a fence file. It counts as lost, since the mount process that held it has
+    /// ended.
+    pub(crate) fn restore(&mut self, id: LockId, stored: StoredLock) {
+        let StoredLock { path, holder, since, kind } = stored;
+        self.generation = self.generation.max(id.0);
+        let holder = holder.after_restart();
+        let fence = Arc::new(Fence { id, session: None, is_raised: true.into() });
+        let lock =
+            Lock { path, holder, since, handles: Vec::new(), kind, fence, is_leaving: false };
+        let is_fenced = true;
+        self.insert(lock, is_fenced);
     }
 
     fn insert(&mut self, lock: Lock, is_fenced: bool) {

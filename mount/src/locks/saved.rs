@@ -2,12 +2,30 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::Locks;
-use crate::formats::v1::{self, SavedLocks};
-use crate::formats::{Convert, v6};
-use crate::locks::queues::take_over::Waiter;
+use super::ephemerals::Ephemerals;
+use super::leftovers::Leftovers;
+use crate::locks::queues::take_over::{SavedQueues, Waiter};
 use crate::locks::registry::Registry;
 use crate::tree::own_znode::OwnZnode;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedLocks {
+    registry: Registry,
+    ephemerals: Ephemerals,
+    leftovers: Leftovers,
+    work: LockWork,
+}
+
+/// The state that has effects outside the process, and so is resumed only after the predecessor has
+/// given up the mount.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LockWork {
+    queues: SavedQueues,
+    deletions: Vec<OwnZnode>,
+}
 
 impl Locks {
     /// Delays take-overs until the result is dropped.
@@ -41,26 +59,30 @@ impl Locks {
     }
 
     pub(crate) fn save(&self) -> SavedLocks {
-        let registry = self.registry().to_saved();
-        SavedLocks { registry, queues: self.queues.save(), deletions: self.deletions().to_saved() }
+        let registry = self.registry().detached();
+        let ephemerals = self.ephemerals().clone();
+        let leftovers = self.leftovers.lock().clone();
+        let work = LockWork { queues: self.queues.save(), deletions: self.deletions() };
+        SavedLocks { registry, ephemerals, leftovers, work }
     }
 
-    pub(crate) fn load(&self, registry: Registry, ephemerals: v6::Ephemerals) {
-        *self.ephemerals.lock() = Convert::from_saved(ephemerals);
-        *self.registry.lock() = registry;
+    pub(crate) fn load(&self, saved: SavedLocks) -> LockWork {
+        *self.registry.lock() = saved.registry;
+        *self.ephemerals.lock() = saved.ephemerals;
+        *self.leftovers.lock() = saved.leftovers;
+        saved.work
     }
 
     /// Continues a predecessor's file locks and pending deletions. Returns the lock requests to
     /// restart.
     pub(crate) fn resume(
         self: &Arc<Self>,
-        queues: v1::SavedQueues,
-        deletions: Vec<v1::OwnZnode>,
+        LockWork { queues, deletions }: LockWork,
         lists_ephemerals: bool,
     ) -> Vec<Waiter> {
         let waiters = self.queues.resume(queues, lists_ephemerals);
         for znode in deletions {
-            tokio::spawn(self.delete(OwnZnode::from_saved(znode)));
+            tokio::spawn(self.delete(znode));
         }
         self.review_all();
         waiters

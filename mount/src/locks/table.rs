@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use znodefs::recipe::{LockMode, LockTicket};
 
-use crate::formats::{convert, v1};
 use crate::kernel::{InodeNo, RawPid};
 
 /// The kernel's opaque ID for the owner of a file lock.
@@ -51,7 +50,7 @@ pub(crate) enum Unlocked {
     Weaken(LockTicket),
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Owner {
     ranges: Ranges,
     held: Option<LockTicket>,
@@ -60,7 +59,7 @@ struct Owner {
 }
 
 /// The locks of all owners.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LockTable {
     owners: BTreeMap<LockKey, Owner>,
 }
@@ -172,7 +171,7 @@ impl LockTable {
 }
 
 /// An owner's locked ranges, sorted and not adjacent.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Ranges(Vec<(u64, u64, LockMode)>);
 
 impl Ranges {
@@ -208,11 +207,6 @@ impl Ranges {
         }
     }
 }
-
-convert!(struct LockTable = v1::LockTable { owners });
-convert!(struct LockKey = v1::LockKey { inode, owner });
-convert!(struct Owner = v1::Owner { ranges, held, process });
-convert!(struct Ranges = v1::Ranges { 0 });
 
 #[cfg(test)]
 mod tests {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use fuser::{Errno, FileType};
+use serde::{Deserialize, Serialize};
 use znodefs::{ErrorCode, path};
 
 use crate::cache::listing::{DirectoryEntry, DirectoryListing, EntryKind, Item};
@@ -30,9 +31,11 @@ pub enum ListingValidity {
     Kept,
 }
 
-struct OpenDirectory {
+#[derive(Serialize, Deserialize)]
+pub(super) struct OpenDirectory {
     inode: InodeNo,
     /// Refreshed when a program reads from the start.
+    #[serde(with = "saved")]
     listing: tokio::sync::Mutex<Option<DirectoryListing>>,
     /// Whether the kernel caches the listing that it reads through this handle.
     is_kept: bool,
@@ -44,7 +47,7 @@ struct OpenDirectory {
 pub(crate) struct Listings {
     tree: Tree,
     cache: Arc<Cache>,
-    open: Handles<OpenDirectory>,
+    pub(super) open: Handles<OpenDirectory>,
     reader: Reader,
     prefetcher: Arc<Prefetcher>,
     is_unshown_logged: AtomicBool,

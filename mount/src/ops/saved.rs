@@ -1,29 +1,46 @@
 //! The state of a [`Filesystem`] that a successor takes over. Each part saves and loads its own.
 
 use fuser::Errno;
+use serde::{Deserialize, Serialize};
+use znodefs::Zxid;
 
+use super::directories::OpenDirectory;
+use super::estale::retries::EstaleRetries;
 use super::{Filesystem, lock_znode, locking};
-use crate::files::FileHandle;
-use crate::formats::v1::{SavedFilesystem, SavedLocks};
-use crate::formats::{Convert, Extensions, v1, v2, v5, v6};
-use crate::kernel::HandleNo;
+use crate::cache::file_times::ShownTimes;
+use crate::cache::recent::Recent;
+use crate::cache::view::saved::SavedView;
+use crate::files::handles::SavedHandles;
+use crate::files::saved::SavedFiles;
+use crate::kernel::{HandleNo, ThreadId};
 use crate::locks::holder::Holder;
 use crate::locks::queues::take_over::Waiter;
-use crate::locks::registry::{LockKind, Registry};
+use crate::locks::registry::LockKind;
+use crate::locks::saved::{LockWork, SavedLocks};
+use crate::tree::SavedTree;
 
-/// The state that has effects outside the process, and so is loaded only after the predecessor has
-/// given up the mount.
-pub(crate) struct InheritedLocks {
-    queues: v1::SavedQueues,
-    deletions: Vec<v1::OwnZnode>,
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedFilesystem {
+    tree: SavedTree,
+    view: SavedView,
+    locks: SavedLocks,
+    files: SavedFiles,
+    file_times: Vec<((Zxid, Zxid), ShownTimes)>,
+    directories: SavedHandles<OpenDirectory>,
+    recent: Recent,
+    misses: Vec<(ThreadId, String)>,
+    estale_retries: EstaleRetries,
 }
+
+/// The locks of a predecessor, which are loaded and not yet watched.
+pub(crate) struct InheritedLocks(LockWork);
 
 impl InheritedLocks {
     /// Watches the locks and their holders again. Returns the calls that wait for a lock, which
     /// must be made again.
     pub(crate) fn resume(self, fs: &Filesystem) -> Vec<Waiter> {
         let locks: Vec<_> = fs.locks.registry().all().cloned().collect();
-        let waiters = fs.locks.resume(self.queues, self.deletions, fs.cache.kernel().is_some());
+        let waiters = fs.locks.resume(self.0, fs.cache.kernel().is_some());
         let is_read_only = |handle: &HandleNo| {
             fs.files.get(*handle).is_some_and(|file| !file.state().mode().write)
         };
@@ -63,67 +80,41 @@ impl Filesystem {
 
     /// The file system must be quiesced: no task runs, no replay is under way, and the only pending
     /// calls wait for locks.
-    pub(crate) fn save(&self) -> (SavedFilesystem, Extensions) {
-        let (view, v3, v4) = self.cache.lock().save();
-        let (tree, v7) = self.tree.save();
-        let saved = SavedFilesystem {
-            tree,
+    pub(crate) fn save(&self) -> SavedFilesystem {
+        let view = self.cache.lock().save();
+        let file_times = self.cache.file_times.lock().save();
+        SavedFilesystem {
+            tree: self.tree.save(),
             view,
-            recent: self
-                .recent
-                .save(self.estale_retries.save(self.tree.now()), self.cache.moment()),
-            files: self.files.save(FileHandle::save),
-            directories: self.listings.save(),
             locks: self.locks.save(),
-        };
-
-        let v2 = v2::Additions { files: self.files.save(FileHandle::save_additions) };
-        let v5 = v5::Format5 {
-            closes: self.committer.closes.save(),
-            redirections: self.committer.save_redirections(),
+            files: self.committer.save(),
+            file_times,
+            directories: self.listings.open.save(),
+            recent: self.recent.clone(),
             misses: self.misses.save(),
-            unfenced: self.files.save(|file| file.fences().unfenced.to_saved()),
-        };
-        let ephemerals = self.locks.ephemerals().to_saved();
-        let v6 = v6::Format6 {
-            incomplete: self.committer.incomplete.lock().save(),
-            looked_up: self.locks.registry().looked_up.to_saved(),
-            ephemerals,
-            file_times: self.cache.file_times.lock().save(),
-        };
-        (saved, Extensions { v2, v3, v4, v5, v6, v7 })
+            estale_retries: self.estale_retries.clone(),
+        }
     }
 
     /// Loads a predecessor's state into a new file system, which must be attached to the kernel and
     /// continue the predecessor's clock. The only outside effect is to invalidate kernel caches, so
     /// the take-over can still be aborted.
-    pub(crate) fn load(&self, saved: SavedFilesystem, extensions: Extensions) -> InheritedLocks {
-        let Extensions { v2, v3, v4, v5, v6, v7 } = extensions;
-        let SavedLocks { registry, queues, deletions } = saved.locks;
-        let mut registry = Registry::from_saved(registry);
-        registry.looked_up = Convert::from_saved(v6.looked_up);
-
-        self.tree.load(saved.tree, v7);
-        self.cache.lock().load(saved.view, v3, v4);
+    pub(crate) fn load(&self, saved: SavedFilesystem) -> InheritedLocks {
+        self.tree.load(saved.tree);
+        self.cache.lock().load(saved.view);
         if self.tree.behavior().fresh {
             // The predecessor may have let the kernel cache dentries.
             self.cache.lock().caches().expire_directories();
         }
-        self.estale_retries.load(self.recent.load(saved.recent));
-
-        self.committer.load_files(saved.files, &registry);
-        self.committer.load_additions(v2.files);
-        self.committer.load_redirections(v5.redirections);
-        for (thread, path) in v5.misses {
+        let work = self.locks.load(saved.locks);
+        self.committer.load(saved.files);
+        self.cache.file_times.lock().load(saved.file_times);
+        self.listings.open.load(saved.directories);
+        self.recent.load(saved.recent);
+        for (thread, path) in saved.misses {
             self.misses.record(thread, path);
         }
-        self.committer.closes.load(v5.closes, &self.files);
-        self.committer.load_unfenced(v5.unfenced, &registry);
-
-        self.committer.incomplete.lock().load(v6.incomplete);
-        self.cache.file_times.lock().load(v6.file_times);
-        self.locks.load(registry, v6.ephemerals);
-        self.listings.load(saved.directories);
-        InheritedLocks { queues, deletions }
+        self.estale_retries.load(saved.estale_retries);
+        InheritedLocks(work)
     }
 }

@@ -21,8 +21,8 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
 
 use crate::caller::namespaces::abstract_sockets;
-use crate::formats::{Decoder, encode};
-use crate::kernel::{NO_PROCESS, RawPid};
+use crate::kernel::state::{decode, encode};
+use crate::kernel::{NO_PROCESS, RawPid, system};
 use crate::process::kernel_mount::receive_descriptor;
 
 /// Returns the start of the socket's name for the file system with this device number.
@@ -82,8 +82,20 @@ impl Channel {
         self.0.set_write_timeout(limit)
     }
 
+    /// Sends the first message: the version of the state, or why the successor is refused. It is in
+    /// bincode, so that every release can say why it does not go on.
+    pub(super) fn greet(&self, version: Result<u32, &str>) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        system::send(&mut bytes, version)?;
+        self.send_bytes(&bytes).map_err(explain)
+    }
+
+    pub(super) fn receive_greeting(&self) -> io::Result<Result<u32, String>> {
+        system::receive(&mut self.receive_bytes()?.as_slice())
+    }
+
     pub(super) fn send(&self, message: impl Serialize) -> io::Result<()> {
-        self.send_bytes(&encode(message)?).map_err(explain)
+        self.send_bytes(&encode(&message)?).map_err(explain)
     }
 
     fn send_bytes(&self, bytes: &[u8]) -> io::Result<()> {
@@ -96,12 +108,11 @@ impl Channel {
         (&self.0).write_all(&bytes[sent.saturating_sub(length.len())..])
     }
 
-    /// Receives a message, and ignores what a later release has appended to it.
     pub(super) fn receive<T: DeserializeOwned>(&self) -> io::Result<T> {
-        Decoder(&self.receive_bytes()?).required()
+        decode(&self.receive_bytes()?)
     }
 
-    pub(super) fn receive_bytes(&self) -> io::Result<Vec<u8>> {
+    fn receive_bytes(&self) -> io::Result<Vec<u8>> {
         let mut length = [0; 8];
         (&self.0).read_exact(&mut length).map_err(explain)?;
         let length = u64::from_le_bytes(length);

@@ -1,20 +1,16 @@
 //! Keeps the fenced locks of a mountpoint in files, so that the next mount process fences their
 //! holders. The files need not outlast the machine's processes, and are never synchronized.
 
+mod format;
+
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use crate::formats::Convert;
-use crate::formats::v1::{self, StoredLock};
-use crate::kernel::system::{receive, send};
 use crate::locks::Locks;
-use crate::locks::registry::{FenceStore, Lock, LockId};
-
-/// The format version, with which each fence file begins.
-const FORMAT: u32 = 1;
+use crate::locks::registry::{FenceStore, Lock, LockId, StoredLock};
 
 /// The fences of a mountpoint, with a copy in each of the user's [`directories`].
 pub(super) struct FenceFiles(Vec<FenceDirectory>);
@@ -33,33 +29,30 @@ impl FenceFiles {
         FenceFiles(directories().into_iter().map(directory).collect())
     }
 
-    /// Fences the holders of the locks that an earlier mount process has left.
-    pub(super) fn restore(&mut self, locks: &Locks) {
+    /// Fences the holders of the locks that an earlier mount process has left, and keeps the
+    /// fence files up to date from now on.
+    pub(super) fn restore(mut self, locks: &Locks) {
+        let mut registry = locks.registry();
         for (id, stored) in self.stored() {
-            let mut registry = locks.registry();
-            if let Some(stored) = stored {
-                registry.restore(id, stored);
+            match stored {
+                Some(stored) => registry.restore(id, stored),
+                None => self.put(id, None),
             }
-            self.put(id, registry.get(id));
         }
+        registry.set_store(Box::new(self));
     }
 
     /// Brings the fence files in line with the locks of a take-over, and keeps them up to date from
     /// now on. Without `is_fencing`, deletes the files instead.
     pub(super) fn take_over(mut self, locks: &Locks, is_fencing: bool) {
         let mut registry = locks.registry();
-        let mut outdated = self.stored();
-        if is_fencing {
-            for lock in registry.fenced() {
-                outdated.remove(&lock.id());
-                self.put(lock.id(), Some(lock));
+        for id in self.stored().into_keys() {
+            if !(is_fencing && registry.is_fenced(id)) {
+                self.put(id, None);
             }
         }
-        for id in outdated.into_keys() {
-            self.put(id, None);
-        }
         if is_fencing {
-            registry.store = Some(Box::new(self));
+            registry.set_store(Box::new(self));
         }
     }
 
@@ -133,9 +126,7 @@ impl FenceDirectory {
     fn write(&self, id: LockId, lock: &Lock) -> io::Result<()> {
         self.prepare()?;
         let new = self.path.join(format!("{}new", self.prefix));
-        let v1::Lock { path, holder, since, handles, kind, .. } = lock.to_saved();
-        let stored: StoredLock = (path, holder, since, handles, kind);
-        send(&mut File::create(&new)?, (FORMAT, stored))?;
+        fs::write(&new, format::encode(lock))?;
         fs::rename(new, self.file(id))
     }
 
@@ -151,16 +142,12 @@ impl FenceDirectory {
 }
 
 fn read(path: &Path) -> Option<StoredLock> {
-    let mut file = io::BufReader::new(File::open(path).ok()?);
-    if receive::<u32>(&mut file).ok()? != FORMAT {
-        return None;
-    }
-    receive(&mut file).ok()
+    format::decode(&fs::read(path).ok()?)
 }
 
 /// Returns the directories for fence files. The paths ignore the environment, which differs between
 /// a shell and a service. Other users than root get two: logind empties their part of `/dev/shm` at
-/// logout, but earlier releases look only there, and a read-only container cannot write to `/tmp`.
+/// logout, and a read-only container cannot write to `/tmp`.
 fn directories() -> Vec<PathBuf> {
     let user = nix::unistd::geteuid();
     if user.is_root() {

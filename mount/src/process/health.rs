@@ -22,9 +22,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The same while the mount is connected and nothing changes.
 const STEADY_INTERVAL: Duration = Duration::from_secs(5);
 
-const POSTPONED: &str =
-    "other users get access only after a restart of the mount: a reload cannot add allow_other";
-
 /// A heartbeat, with the mount's status line and problems. Each health check sends one, unless the
 /// FUSE thread may be stuck.
 #[derive(Clone, Default, PartialEq)]
@@ -62,10 +59,6 @@ pub(super) fn start(
     reporter: Option<Reporter>,
 ) -> watch::Receiver<Heartbeat> {
     let (sender, heartbeats) = watch::channel(Heartbeat::default());
-    let postponed = plan.is_sharing_postponed.then(|| POSTPONED.to_string());
-    if let Some(problem) = &postponed {
-        tracing::warn!("{problem}");
-    }
     let metrics = Arc::new(Metrics::new(plan, served.clone(), client.clone()));
     let mut port = plan.invocation.options.metrics.map(Port::new);
     if let Some(reporter) = reporter {
@@ -80,9 +73,7 @@ pub(super) fn start(
             metrics.note_session();
             let shared = metrics.clone();
             let port_problem = port.as_mut().and_then(|port| port.open(move || shared.text()));
-            served.set_problems_of_process(
-                port_problem.into_iter().chain(postponed.clone()).collect(),
-            );
+            served.set_problems_of_process(port_problem.into_iter().collect());
 
             let before = std::mem::replace(&mut current, served.current_request());
             let mut is_steady = current.is_none() && port.iter().all(Port::is_open);

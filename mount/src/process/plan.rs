@@ -11,7 +11,6 @@ use nix::unistd::{AccessFlags, access};
 use znodefs::Credential;
 use znodefs::connection::SettingError;
 use znodefs::program::log::{self, LogTarget, open_log_file};
-use znodefs::program::service_manager;
 use znodefs::tls::ClientTls;
 use znodefs::wire::role;
 
@@ -35,9 +34,6 @@ pub(crate) struct MountPlan {
     pub log: LogTarget,
     /// The mount to take over.
     pub live_mount: Option<MountEntry>,
-    /// Whether a reload has asked for `allow_other` or `allow_root`, which take effect only after a
-    /// restart.
-    pub is_sharing_postponed: bool,
 }
 
 /// Why a mount is not attempted. The messages include the fix.
@@ -75,12 +71,6 @@ impl MountPlan {
                 mountpoint::check_mountpoint(written, options)?
             }
         };
-        // The systemd unit of 0.4 ignored the settings of some mountpoints, so a reload may newly
-        // ask for `allow_other`, which a take-over cannot add. Postpone that option instead of
-        // failing, so that the others, such as `ro`, apply now.
-        let is_sharing_postponed = service_manager::is_reload()
-            && live_mount.as_ref().is_some_and(|live| !live.is_shared())
-            && std::mem::take(&mut invocation.options.access) != Access::Owner;
 
         let check_outside = |what: &'static str, path: &Path| {
             if lies_in(path, &invocation.mountpoint) {
@@ -128,7 +118,7 @@ impl MountPlan {
         }
         // Certificates are loaded again later, from another working directory.
         let tls = identity.absolute().load_tls()?;
-        Ok(MountPlan { invocation, credentials, tls, log, live_mount, is_sharing_postponed })
+        Ok(MountPlan { invocation, credentials, tls, log, live_mount })
     }
 
     /// Logs a warning during the start, and shows it to the user whose mount command is waiting.

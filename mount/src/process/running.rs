@@ -551,9 +551,7 @@ impl KernelSide {
             let options = plan.mount_options();
             let filesystem = plan.filesystem(service, SystemTimer::start(), identity);
             if options.fence {
-                let mut fences = FenceFiles::of(&mountpoint);
-                fences.restore(&filesystem.locks);
-                filesystem.locks.registry().store = Some(Box::new(fences));
+                FenceFiles::of(&mountpoint).restore(&filesystem.locks);
                 filesystem.locks.review_all();
             }
 

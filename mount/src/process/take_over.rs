@@ -21,13 +21,57 @@ pub(super) mod successor;
 #[cfg(test)]
 mod tests;
 
-use znodefs::client::ConnectString;
+use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+use znodefs::Zxid;
+use znodefs::client::{ConnectString, SessionTicket};
+
+use super::cli::Access;
 use super::plan::MountPlan;
 use crate::caller::namespaces::pid_namespace;
-use crate::formats::v1::{Access, Fixed, Handover, Offer};
-use crate::formats::v2::Identities;
-use crate::formats::{Convert, VERSION};
+use crate::fuse::session::EventPosition;
+use crate::fuse::take_over::SavedMount;
+
+/// The version of the messages. Raising it makes users restart their mounts, so change the state as
+/// [`crate::kernel::state`] says instead.
+const VERSION: u32 = 2;
+
+/// What a successor checks before it pauses the mount.
+#[derive(Serialize, Deserialize)]
+struct Offer {
+    fixed: Fixed,
+    identities: Identities,
+    servers: Vec<(String, u16)>,
+    /// Whether the mount is connected to a server with a quorum.
+    is_connected: bool,
+    last_zxid: Zxid,
+    /// Whether the servers support persistent watches.
+    has_watches: bool,
+}
+
+/// The settings that cannot change during the life of a mount.
+#[derive(Serialize, Deserialize)]
+struct Fixed {
+    chroot: Option<String>,
+    access: Access,
+    no_exec: bool,
+    subtype: String,
+    pid_namespace: Option<u64>,
+}
+
+/// The mount's identities as scheme and ID.
+#[derive(Serialize, Deserialize)]
+struct Identities(BTreeSet<(String, String)>);
+
+/// The state of a quiesced mount.
+#[derive(Serialize, Deserialize)]
+struct Handover {
+    ticket: SessionTicket,
+    /// The end of the events that the predecessor has received.
+    position: EventPosition,
+    mount: SavedMount,
+}
 
 impl Identities {
     fn of(plan: &MountPlan) -> Identities {
@@ -54,7 +98,7 @@ impl Fixed {
         let options = &plan.invocation.options;
         Fixed {
             chroot: servers.chroot.clone(),
-            access: options.access.to_saved(),
+            access: options.access,
             no_exec: options.no_exec,
             subtype: options.subtype().into(),
             pid_namespace: pid_namespace(),

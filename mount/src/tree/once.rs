@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::Errno;
+use serde::{Deserialize, Serialize};
 use znodefs::ErrorCode::{
     BadVersion, InvalidAcl, NoAuth, NoNode, NodeExists, NotReadOnly, ThrottledOp,
 };
@@ -29,7 +30,6 @@ use super::catch_up::set_caught_up;
 use super::change::{next_version, unknown_outcome};
 use super::{NO_WATCH, Target, Tree};
 use crate::failure::{Failure, Result, Unless};
-use crate::formats::{convert, v1};
 use crate::kernel::mutex::Mutex;
 use crate::naming::MARKER_PREFIX;
 
@@ -43,7 +43,7 @@ static HOST: LazyLock<Bytes> = LazyLock::new(|| {
 /// How long to wait before asking again for a marker that the servers have refused.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(5);
 
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 struct Marker {
     session: SessionId,
     path: String,
@@ -63,7 +63,7 @@ impl Marker {
 #[derive(Default)]
 pub(super) struct Markers(pub(super) Mutex<Idle>);
 
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Idle {
     markers: Vec<Marker>,
     created: u64,
@@ -356,6 +356,3 @@ fn with_path<'a>(operation: &Request<'a>, new: &'a str) -> Request<'a> {
     }
     operation
 }
-
-convert!(struct Idle = v1::Idle { markers, created, refused });
-convert!(struct Marker = v1::Marker { session, path, czxid, version });

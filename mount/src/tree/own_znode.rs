@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::Errno;
+use serde::{Deserialize, Serialize};
 use znodefs::ErrorCode::{BadVersion, NoAuth, NoNode, NotEmpty};
 use znodefs::client::{Error, Operations};
 use znodefs::wire::Request;
@@ -12,12 +13,11 @@ use znodefs::{SessionId, Stat, Zxid, path};
 use super::lock_directory::may_be_lock_directory;
 use super::{NO_WATCH, Target, Tree};
 use crate::failure::{Failure, Result, Unless};
-use crate::formats::{convert, v1};
 
 /// The time between attempts during an outage.
 const PAUSE: Duration = Duration::from_millis(100);
 
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct OwnZnode {
     pub path: String,
     pub session: Option<SessionId>,
@@ -98,5 +98,3 @@ impl Tree {
         self.remove_with(&[target.expired()], deletions).await
     }
 }
-
-convert!(struct OwnZnode = v1::OwnZnode { path, session, czxid });

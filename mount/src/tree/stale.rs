@@ -10,6 +10,7 @@ use std::future::ready;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use znodefs::client::{Delivery, Error, Reply, SessionState};
 use znodefs::recipe::lock_directory::is_lock_directory;
@@ -17,9 +18,6 @@ use znodefs::wire::{Request, Response};
 use znodefs::{ErrorCode, OpCode};
 
 use super::{PendingReply, Service, Tree};
-use crate::formats::v1::SavedStale;
-use crate::formats::v7::Format7;
-use crate::formats::{Convert, convert, v1};
 use crate::kernel::Timer;
 use crate::kernel::mutex::{Mutex, order};
 use crate::metadata::permission::ProvedIdentities;
@@ -32,7 +30,7 @@ pub(crate) use last_known::Read;
 const WINDOW: Limit = Limit::new(128, 1);
 
 /// The kind of server that the session is connected to, if any.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Link {
     Quorum,
     ReadOnly,
@@ -55,6 +53,15 @@ struct StaleState {
     /// When the quorum was lost, by the monotonic clock.
     lost_at: Duration,
     /// The same time by the wall clock.
+    lost_at_wall: SystemTime,
+}
+
+/// The [`StaleState`] in a take-over.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedStale {
+    known: last_known::SavedEntries,
+    link: Link,
+    lost_at: Duration,
     lost_at_wall: SystemTime,
 }
 
@@ -250,18 +257,18 @@ impl Stale {
         })
     }
 
-    pub(super) fn save(&self) -> (SavedStale, Format7) {
+    pub(super) fn save(&self) -> SavedStale {
         let state = self.state.lock();
-        let (known, v7) = state.known.save();
-        let lost = (state.lost_at, state.lost_at_wall);
-        (SavedStale { known, link: state.link.to_saved(), lost }, v7)
+        let StaleState { link, lost_at, lost_at_wall, .. } = *state;
+        SavedStale { known: state.known.save(), link, lost_at, lost_at_wall }
     }
 
-    pub(super) fn load(&self, saved: SavedStale, v7: Format7) {
+    pub(super) fn load(&self, saved: SavedStale) {
         let mut state = self.state.lock();
-        state.known.load(saved.known, v7);
-        state.link = Link::from_saved(saved.link);
-        (state.lost_at, state.lost_at_wall) = saved.lost;
+        state.known.load(saved.known);
+        state.link = saved.link;
+        state.lost_at = saved.lost_at;
+        state.lost_at_wall = saved.lost_at_wall;
     }
 }
 
@@ -355,5 +362,3 @@ impl Tree {
         Ok(stat.ephemeral_owner.0 != 0 || is_lock_directory(self, path, stat, None).await?)
     }
 }
-
-convert!(enum Link = v1::Link { Quorum, ReadOnly, None });

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::FileType;
+use serde::{Deserialize, Serialize};
 use znodefs::file_view::{self, FileKind};
 use znodefs::{Acl, SessionId, Stat, Zxid};
 
-use crate::formats::{convert, v1};
 use crate::metadata::{Created, Metadata};
 
 /// A znode's data with its stat.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Content {
     /// The data; `None` for ZooKeeper's null, which differs from zero bytes.
     pub data: Option<Bytes>,
@@ -33,7 +33,7 @@ pub(crate) fn count_child(stat: &mut Stat, is_created: bool, zxid: Option<Zxid>)
 }
 
 /// The last known state of a znode.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Znode {
     pub stat: Stat,
     pub acl: Arc<[Acl]>,
@@ -95,7 +95,7 @@ impl Znode {
 }
 
 /// The part of a znode that an inode shows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Shape {
     /// The znode's data, as a regular file.
     File,
@@ -134,7 +134,3 @@ impl Shape {
         matches!(self, Shape::File | Shape::Directory | Shape::Link)
     }
 }
-
-convert!(enum Shape = v1::InodeView { File, Directory, AsDirectory, Data, Link });
-convert!(struct Znode = v1::Znode { stat, acl, null_data });
-convert!(struct Content = v1::Content { data, stat });

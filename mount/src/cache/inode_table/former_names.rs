@@ -25,7 +25,7 @@ pub(crate) enum Knowledge {
 }
 
 /// An impossible `aversion` that marks an inferred stat; a czxid of zero then means `SetByRename`.
-/// The stat encodes [`Knowledge`] because the format of a take-over has no field for it.
+/// The stat encodes [`Knowledge`], so that any stat from a server makes it `Described`.
 const UNDESCRIBED: i32 = -2;
 
 impl Knowledge {

@@ -9,12 +9,10 @@
 //! Watch events about the path are recorded in any state, but cause no transition. The inode stays
 //! `Live` until a replay, a reply or a rename ends that state.
 
+use serde::{Deserialize, Serialize};
 use znodefs::Zxid;
 
-use crate::formats::{v1, v3, v4};
-use crate::kernel::InodeNo;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 enum State {
     #[default]
     Live,
@@ -32,7 +30,7 @@ enum State {
 }
 
 /// A remote rename onto a path.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Replacement {
     pub zxid: Zxid,
     /// Whether the rename set the data of the existing znode, instead of deleting and recreating
@@ -43,7 +41,7 @@ pub(crate) struct Replacement {
     pub is_proven: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Lifecycle {
     state: State,
     /// The first transaction that deleted the path after the inode's last known stat.
@@ -147,55 +145,6 @@ impl Lifecycle {
         } else if let Some(last) = &mut self.last_replacement {
             last.zxid = new.zxid;
             last.keeps_znode &= new.keeps_znode;
-        }
-    }
-}
-
-/// Conversions for a take-over, which saves parts of the lifecycle in the formats 1, 3 and 4.
-impl Lifecycle {
-    pub(super) fn save_presence(&self) -> v1::Presence {
-        match self.state {
-            State::Live => v1::Presence::Live,
-            State::Unlinked => v1::Presence::Unlinked,
-            State::Gone { .. } => v1::Presence::Gone,
-        }
-    }
-
-    pub(super) fn load(presence: v1::Presence, is_displaced: bool) -> Lifecycle {
-        let state = match presence {
-            v1::Presence::Live => State::Live,
-            v1::Presence::Unlinked => State::Unlinked,
-            v1::Presence::Gone => State::Gone { is_superseded: false, is_displaced },
-        };
-        Lifecycle { state, ..Lifecycle::default() }
-    }
-
-    pub(super) fn save_deletion(&self) -> Option<v3::Deletion> {
-        let by = self.deleted_at;
-        let is_removal = self.is_plain_deletion;
-        (by.is_some() || is_removal).then_some(v3::Deletion { by, is_removal })
-    }
-
-    pub(super) fn load_deletion(&mut self, saved: v3::Deletion) {
-        self.deleted_at = saved.by;
-        self.is_plain_deletion = saved.is_removal;
-    }
-
-    pub(super) fn save_replacement(
-        &self,
-        inode: InodeNo,
-        is_retired: bool,
-    ) -> Option<v4::SavedReplacement> {
-        let Replacement { zxid, keeps_znode, .. } = self.last_replacement?;
-        let is_superseded = self.is_superseded();
-        Some(v4::SavedReplacement { inode, zxid, keeps_znode, is_retired, is_superseded })
-    }
-
-    pub(super) fn load_replacement(&mut self, saved: &v4::SavedReplacement) {
-        let v4::SavedReplacement { zxid, keeps_znode, is_superseded: is_proven, .. } = *saved;
-        self.last_replacement = Some(Replacement { zxid, keeps_znode, is_proven });
-        if let State::Gone { is_superseded, .. } = &mut self.state {
-            *is_superseded = is_proven;
         }
     }
 }

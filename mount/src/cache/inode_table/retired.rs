@@ -9,17 +9,22 @@
 //! A *retired* inode has lost its name and keeps the old file, like a removed one. But the kernel
 //! still counts its link, so it does not end its watches, and they get the events of the new file.
 
+use serde::{Deserialize, Serialize};
 use znodefs::{Stat, Zxid};
 
 use super::{Inode, InodeTable, Lifecycle, Replacement};
 use crate::kernel::InodeNo;
 
-/// The open files of an inode, including closed ones until their last commit.
-#[derive(Clone, Copy, Debug, Default)]
+/// The open files of an inode, including closed ones until their last commit. A successor counts
+/// them again.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct OpenCounts {
+    #[serde(skip)]
     all: u32,
+    #[serde(skip)]
     write_only: u32,
     /// The number of `OPEN` requests in progress.
+    #[serde(skip)]
     pending: u32,
     /// The zxid of the newest state that any open of the inode has seen.
     newest: Zxid,

@@ -10,13 +10,15 @@
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
+
 use super::KernelView;
 use crate::cache::Inode;
 use crate::kernel::InodeNo;
 use crate::naming::has_suffix;
 
 /// The kind of inotify event to raise on an alias.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Relayed {
     Write,
     Close,
@@ -25,9 +27,10 @@ pub(crate) enum Relayed {
     Removal,
 }
 
-#[derive(Default)]
+#[derive(Default, Clone, Serialize, Deserialize)]
 pub(super) struct Relays {
     queue: VecDeque<(InodeNo, Relayed)>,
+    #[serde(skip)]
     has_task: bool,
 }
 

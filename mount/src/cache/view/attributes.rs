@@ -5,6 +5,7 @@ mod closed;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use serde::{Deserialize, Serialize};
 use znodefs::wire::filter::EventDetail;
 use znodefs::{Acl, Stat, Zxid, path};
 
@@ -21,13 +22,16 @@ use crate::tree::Znode;
 const HIDDEN_MAX: Limit = Limit::new(4096, 2);
 
 /// The state for watch events about ACLs and unreadable children.
-#[derive(Default)]
+#[derive(Default, Clone, Serialize, Deserialize)]
 pub(super) struct AttributeEvents {
     /// Whether the request to enable these watch events is still to be sent.
+    #[serde(skip)]
     pub(super) is_wanted: bool,
     /// The state of the znode that the next watch event carries.
+    #[serde(skip)]
     described: Option<Znode>,
     /// The pending `setACL` requests of this mount, with their paths.
+    #[serde(skip)]
     pub(super) own: Vec<(u64, String)>,
     /// The znodes whose next replay must raise `IN_ATTRIB`.
     unannounced: HashSet<Box<str>>,
@@ -44,7 +48,7 @@ pub(super) struct AttributeEvents {
     gaps: BTreeMap<Box<str>, closed::Gap>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 struct Unreadable {
     /// The znode's changes after this zxid have caused no watch events.
     since: Zxid,

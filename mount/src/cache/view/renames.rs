@@ -17,11 +17,11 @@ mod old_dentries;
 mod pending;
 mod proofs;
 mod recognition;
-mod saved;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use znodefs::{Stat, Zxid, path};
 
 use super::KernelView;
@@ -40,7 +40,7 @@ use proofs::{Proofs, UnconfirmedRename};
 /// it before.
 pub(crate) const LATE_REQUEST: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
+#[derive(Default, Clone, Serialize, Deserialize)]
 pub(super) struct Renames {
     pub detector: RenameDetector,
     /// The last transaction that has deleted a directory, a symbolic link or an ephemeral znode.
@@ -53,6 +53,7 @@ pub(super) struct Renames {
 
 /// The latest transaction, if its watch events so far form a rename. A further event with the same
 /// zxid would disprove that.
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Candidate {
     rename: Rename,
     /// Whether the rename's target was an existing file.
@@ -60,6 +61,7 @@ pub(super) struct Candidate {
 }
 
 /// A rename whose inodes have moved, and which is still to be replayed.
+#[derive(Clone, Serialize, Deserialize)]
 struct PendingRename {
     rename: Rename,
     /// The inode that the helper will rename.

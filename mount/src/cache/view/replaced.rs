@@ -9,7 +9,6 @@ use crate::cache::inode_table::Replacement;
 use crate::cache::replies::ReplyCache;
 use crate::events::announced::AnnouncedKind;
 use crate::events::rename_detector::Rename;
-use crate::formats::v4::SavedReplacement;
 use crate::kernel::InodeNo;
 use crate::tree::{Shape, Znode};
 
@@ -58,18 +57,6 @@ impl KernelView {
             is_same_kind && inode.czxid() < czxid && !inode.is_replaced_since(czxid)
         };
         self.inodes.linked_at(znode).filter(is_replaced).map(Inode::czxid).max()
-    }
-
-    /// Restores the retired inodes in a take-over. Call this before the open files are counted.
-    pub(crate) fn load_replacements(&mut self, saved: Vec<SavedReplacement>) {
-        // Version 0.4 saves no replacements, so derive them from its queued renames: the watchers
-        // of the replaced files still need events.
-        for rename in self.announcer.changes.renames().filter(|rename| rename.keeps_target) {
-            let replacement =
-                Replacement { zxid: rename.zxid, keeps_znode: true, is_proven: false };
-            self.inodes.replace(&rename.to, replacement);
-        }
-        self.inodes.load_replacements(saved);
     }
 }
 

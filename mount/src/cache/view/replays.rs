@@ -39,8 +39,6 @@ pub(crate) enum ReplayProgress<'a> {
         is_too_large: bool,
     },
     ComparisonFailed,
-    /// A directory that the predecessor had forgotten was looked up, or no longer exists.
-    Revealed,
 }
 
 impl KernelView {
@@ -67,7 +65,6 @@ impl KernelView {
                 announcer.announced.survey_failed(directory, ticket, is_too_large)
             }
             ReplayProgress::ComparisonFailed => announcer.compare_again(),
-            ReplayProgress::Revealed => self.revealing -= 1,
         }
     }
 

@@ -1,14 +1,38 @@
 //! The part of the view that a successor takes over: what the kernel and programs know, and the
 //! changes that are still to be replayed. Cached replies are dropped, here and in the kernel.
 
+use serde::{Deserialize, Serialize};
 use znodefs::Zxid;
 
+use super::aliases::Relays;
+use super::attributes::AttributeEvents;
+use super::renames::Renames;
 use super::{KernelView, StatusWatch};
+use crate::cache::directory_times::DirectoryTimes;
+use crate::cache::inode_table::saved::SavedInodes;
 use crate::cache::inode_table::{Inode, InodeTable};
 use crate::cache::journal::{Journal, Moment};
 use crate::events::announcer::Announcer;
-use crate::formats::{Convert, v1, v3, v4};
+use crate::kernel::InodeNo;
 use crate::tree::Content;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedView {
+    inodes: SavedInodes,
+    forgotten: Vec<Inode>,
+    removed: Vec<(InodeNo, Content)>,
+    announcer: Announcer,
+    renames: Renames,
+    attributes: AttributeEvents,
+    relays: Relays,
+    directory_times: DirectoryTimes,
+    /// The dentries to expire, as parent and name.
+    expiring: Vec<(InodeNo, String)>,
+    unfollowed: Vec<(String, Zxid)>,
+    moment: Moment,
+    is_status_seen: bool,
+    is_caching: bool,
+}
 
 impl KernelView {
     /// Returns false while it is undecided whether a watch event is an echo, or whether it has
@@ -17,59 +41,55 @@ impl KernelView {
         !self.echoes.holds_events() && self.renames.candidate.is_none()
     }
 
-    pub(crate) fn save(&mut self) -> (v1::SavedView, v3::SavedMoves, v4::Format4) {
+    pub(crate) fn save(&self) -> SavedView {
         let removed = self.replies.removed.iter();
-        let v1 = v1::SavedView {
+        SavedView {
             inodes: self.inodes.save(),
-            forgotten: self.forgotten.values().map(Inode::to_saved).collect(),
-            removed: removed.map(|(inode, value)| (*inode, value.to_saved())).collect(),
-            announced: self.announced().to_saved(),
-            changes: self.changes().to_saved(),
-            renames: self.renames.detector.to_saved(),
+            forgotten: self.forgotten.values().cloned().collect(),
+            removed: removed.map(|(inode, value)| (*inode, value.clone())).collect(),
+            announcer: self.announcer.clone(),
+            renames: self.renames.clone(),
+            attributes: self.attributes.clone(),
+            relays: self.relays.clone(),
+            directory_times: self.directory_times.clone(),
             expiring: self.effects.expiring.pending(),
-            directory_times: self.directory_times.save(),
-            moment: self.replies.journal.now().to_saved(),
+            unfollowed: self.effects.unfollowed.clone(),
+            moment: self.replies.journal.now(),
             is_status_seen: self.status != StatusWatch::Unseen,
             is_caching: self.replies.is_caching,
-        };
-        let v4 = v4::Format4 {
-            numbers: self.inodes.save_numbers(),
-            closed: self.closed_directories().save(),
-            replacements: self.inodes.save_replacements(),
-        };
-        (v1, self.save_renames(), v4)
+        }
     }
 
     /// Fills a new view with the predecessor's state. The kernel must be attached first.
-    pub(crate) fn load(&mut self, v1: v1::SavedView, v3: v3::SavedMoves, v4: v4::Format4) {
-        self.inodes = InodeTable::load(v1.inodes);
-        self.inodes.load_numbers(v4.numbers);
-        self.unreachable = self.inodes.missing_directories();
+    pub(crate) fn load(&mut self, saved: SavedView) {
+        self.inodes = InodeTable::load(saved.inodes);
         let by_name = |inode: Inode| ((inode.parent, inode.name.clone()), inode);
-        self.forgotten = v1.forgotten.into_iter().map(Inode::from_saved).map(by_name).collect();
-        for (inode, value) in v1.removed {
-            self.replies.removed.insert(inode.into(), Content::from_saved(value), self.replies.now);
+        self.forgotten = saved.forgotten.into_iter().map(by_name).collect();
+        for (inode, value) in saved.removed {
+            self.replies.removed.insert(inode.into(), value, self.replies.now);
         }
 
-        self.announcer =
-            Announcer::resume(Convert::from_saved(v1.announced), Convert::from_saved(v1.changes));
-        self.renames.detector = Convert::from_saved(v1.renames);
-        self.directory_times.load(v1.directory_times);
-        self.replies.journal = Journal::after(Moment::from_saved(v1.moment));
-        if v1.is_status_seen {
+        self.announcer = saved.announcer;
+        self.announcer.resume();
+        self.renames = saved.renames;
+        self.attributes = saved.attributes;
+        self.relays = saved.relays;
+        self.directory_times = saved.directory_times;
+        self.replies.journal = Journal::after(saved.moment);
+        if saved.is_status_seen {
             self.status_looked_up();
         }
-        self.effects.expire(v1.expiring);
-        self.load_renames(v3);
+        self.effects.expire(saved.expiring);
+        self.effects.unfollowed = saved.unfollowed;
+        // Only the task of a directory ends its old dentries, and it needs a name to expire.
+        let expiring = &self.effects.expiring;
+        self.renames.old_dentries.valid.retain(|(_, directory)| expiring.has(*directory));
+
         // Invalidate with the predecessor's setting, which has determined what the kernel has
         // cached.
-        let is_caching = std::mem::replace(&mut self.replies.is_caching, v1.is_caching);
+        let is_caching = std::mem::replace(&mut self.replies.is_caching, saved.is_caching);
         self.caches().invalidate_all();
         self.replies.is_caching = is_caching;
-        self.load_replacements(v4.replacements);
-        for (directory, after) in v4.closed {
-            self.closed_directories().close_with_entries(&directory, after);
-        }
     }
 
     /// Records in a loaded view that the events after a transaction were lost.

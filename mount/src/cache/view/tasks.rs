@@ -30,8 +30,6 @@ pub(crate) enum Task {
     Locate(String, Zxid),
     /// Replay changes for [`aliases`](super::aliases).
     Relay,
-    /// Look up this directory and those above it.
-    Reveal(String),
     /// Find out whether the znodes that ACLs have hidden in this directory still exist.
     CheckUnreadable(Box<str>),
 }
@@ -61,10 +59,6 @@ impl KernelView {
         if self.relays.needs_task() {
             return Some(Task::Relay);
         }
-        if let Some(directory) = self.unreachable.pop_first() {
-            self.revealing += 1;
-            return Some(Task::Reveal(directory));
-        }
         if let Some(directory) = self.attributes.to_relist.pop_first() {
             return Some(Task::CheckUnreadable(directory));
         }
@@ -82,9 +76,7 @@ impl KernelView {
             return Some(Task::Compare);
         }
 
-        // The helper has no path to a directory until those above it are revealed.
         if capacity.replays
-            && self.revealing == 0
             && let Some(batch) = self.announcer.changes.take(batch_max)
         {
             return Some(Task::Replay(batch));

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::{Commit, OpenFile, OpenMode, TooLarge};
-use crate::formats::{convert, v2};
 
 /// How long written bytes wait for an interim commit, so that a burst of writes is one commit.
 const DELAY: Duration = Duration::from_millis(500);
@@ -20,7 +20,7 @@ const BLOCK_LENGTH_MIN: usize = 1024;
 /// databases or values written in blocks, which must not be seen half-written.
 const LOCKED_LENGTH_LIMIT: usize = 4096;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Stream {
     /// Whether the file was opened with `O_APPEND`. make(1) sets that flag later, also after `>`.
     is_log: bool,
@@ -54,7 +54,7 @@ impl Stream {
 }
 
 /// An append whose outcome is unknown. Its bytes are still at the start of the buffer.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct InDoubtAppend {
     pub sent: Bytes,
     /// The version and length of the value before the append.
@@ -98,12 +98,6 @@ impl OpenFile {
             }
         }
         Ok(())
-    }
-
-    /// Starts the delay for interim commits after a take-over from a release that has none.
-    pub(crate) fn start_stream(&mut self, now: Duration) {
-        let is_block = is_block(self.changes.appended());
-        self.stream = Stream { since: now, line_since: now, is_block, ..Stream::default() };
     }
 
     /// Returns what the commit timer must do for this file now. `is_locked` tells whether the
@@ -198,14 +192,6 @@ fn is_block(bytes: &[u8]) -> bool {
     bytes.len() >= BLOCK_LENGTH_MIN
         && (bytes.len().is_multiple_of(BLOCK_LENGTH_MIN) || bytes.contains(&b'\n'))
 }
-
-convert! {
-    struct Stream = v2::Stream {
-        is_log, since, line_since, is_block, is_interim, has_failed, is_unmarked, is_logged
-    }
-    renamed { in_doubt: doubt }
-}
-convert!(struct InDoubtAppend = v2::Doubt { sent, version, start });
 
 #[cfg(test)]
 mod tests {

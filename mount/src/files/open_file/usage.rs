@@ -1,10 +1,11 @@
 //! What the mount has seen programs do with an open file: its writer, and its readers.
 
-use crate::formats::{convert, v2};
+use serde::{Deserialize, Serialize};
+
 use crate::kernel::ThreadId;
 
 /// How the process that has opened a file for writing uses it, which decides when a close commits.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Usage {
     #[default]
     Unknown,
@@ -20,7 +21,7 @@ pub(crate) enum Usage {
 
 /// Whether a program has read a file or its attributes between a write and its commit, and so which
 /// inotify events the commit must raise again.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum EarlyLook {
     /// No read since the last write, whose `IN_MODIFY` makes watchers read again.
     #[default]
@@ -30,5 +31,3 @@ pub(crate) enum EarlyLook {
     /// The read may have come after `IN_CLOSE_WRITE`, which the kernel raises before `RELEASE`.
     MaybeAfterClose,
 }
-
-convert!(enum EarlyLook = v2::EarlyLook { None, AfterModify, MaybeAfterClose });

@@ -3,12 +3,13 @@
 
 use std::cmp::Reverse;
 
+use serde::{Deserialize, Serialize};
+
 use crate::caller::descriptors::Scans;
 use crate::caller::processes::{Opening, ProcessId, Processes, TICK};
-use crate::formats::{convert, v1};
 
 /// An open file description that holds a lock, or must be told apart from one that does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LockedFile {
     pub device: Option<u64>,
     pub opening: Opening,
@@ -84,5 +85,3 @@ impl LockedFile {
         })
     }
 }
-
-convert!(struct LockedFile = v1::LockedFile { device, opening, locking });

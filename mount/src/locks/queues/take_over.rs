@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 use znodefs::client::{Error, Operations};
 use znodefs::recipe::LockTicket;
@@ -15,8 +16,6 @@ use znodefs::{SessionId, path};
 
 use super::{LockRequest, Queues, UNKNOWN_HOLDER};
 use crate::caller::Caller;
-use crate::formats::v1::SavedQueues;
-use crate::formats::{Convert, convert, v1};
 use crate::kernel::RequestId;
 use crate::kernel::mutex::Mutex;
 use crate::locks::table::LockTable;
@@ -26,12 +25,21 @@ use crate::naming::OWN_ZNODE;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A call that asks for a lock.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Waiter {
     /// The ID of the kernel's request.
     pub id: RequestId,
     pub caller: Caller,
     pub request: LockRequest,
+}
+
+/// The file locks in a take-over.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedQueues {
+    session: SessionId,
+    table: LockTable,
+    /// The unanswered blocking requests, each with its contender.
+    waiting: Vec<(Waiter, Option<LockTicket>)>,
 }
 
 /// What a call does while no server answers.
@@ -104,9 +112,8 @@ impl Queues {
     }
 
     pub(crate) fn save(&self) -> SavedQueues {
-        let table = self.table().to_saved();
-        let waiting =
-            self.shared.take_over.waiting.lock().values().map(Convert::to_saved).collect();
+        let table = self.table().clone();
+        let waiting = self.shared.take_over.waiting.lock().values().cloned().collect();
         SavedQueues { session: self.tree.session_id(), table, waiting }
     }
 
@@ -114,9 +121,8 @@ impl Queues {
     /// `lists_ephemerals` tells whether the servers support `getEphemerals`.
     pub(crate) fn resume(&self, saved: SavedQueues, lists_ephemerals: bool) -> Vec<Waiter> {
         let take_over = &self.shared.take_over;
-        let table = LockTable::from_saved(saved.table);
-        let held = table.all_held();
-        *self.table() = table;
+        let held = saved.table.all_held();
+        *self.table() = saved.table;
 
         let places =
             saved.waiting.iter().filter_map(|(waiter, own)| Some((waiter.id, own.clone()?)));
@@ -135,7 +141,7 @@ impl Queues {
             let queues = self.clone();
             tokio::spawn(async move { queues.remove_leftovers(DuringOutage::Wait).await });
         }
-        saved.waiting.into_iter().map(|(waiter, _)| Waiter::from_saved(waiter)).collect()
+        saved.waiting.into_iter().map(|(waiter, _)| waiter).collect()
     }
 
     /// Deletes the unused contender znodes of a predecessor, once. Call this before creating a
@@ -172,5 +178,3 @@ impl Queues {
         Ok(())
     }
 }
-
-convert!(struct Waiter = v1::Waiter { id, caller, request });

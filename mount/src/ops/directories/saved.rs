@@ -1,26 +1,17 @@
-//! The open directories as a successor takes them over. Their offsets refer to their listings.
+//! Encodes the listing of an open directory, to which its offsets refer, for a take-over.
 
-use super::{Listings, OpenDirectory};
-use crate::formats::Convert;
-use crate::formats::v1::{SavedDirectory, SavedHandles};
-use crate::kernel::mutex::Mutex;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tokio::sync::Mutex;
 
-impl Listings {
-    /// Returns the open directories for a take-over. No `READDIR` may be pending.
-    pub(crate) fn save(&self) -> SavedHandles<SavedDirectory> {
-        self.open.save(|open| SavedDirectory {
-            listing: open.listing.try_lock().ok().and_then(|listing| listing.to_saved()),
-            is_kept: open.is_kept,
-            given: open.given.lock().to_saved(),
-        })
-    }
+use crate::cache::listing::DirectoryListing;
 
-    pub(crate) fn load(&self, saved: SavedHandles<SavedDirectory>) {
-        self.open.load(saved, |inode, SavedDirectory { listing, is_kept, given }| OpenDirectory {
-            inode,
-            listing: tokio::sync::Mutex::new(Convert::from_saved(listing)),
-            is_kept,
-            given: Mutex::new(Convert::from_saved(given)),
-        });
-    }
+type Listing = Mutex<Option<DirectoryListing>>;
+
+/// Fails if a `READDIR` is pending.
+pub(super) fn serialize<S: Serializer>(listing: &Listing, to: S) -> Result<S::Ok, S::Error> {
+    listing.try_lock().map_err(serde::ser::Error::custom)?.serialize(to)
+}
+
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Listing, D::Error> {
+    Option::deserialize(from).map(Mutex::new)
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::kernel::mutex::Mutex;
 use crate::kernel::{InodeNo, NO_THREAD, ThreadId};
@@ -28,7 +29,7 @@ const AGE_MAX: Duration = Duration::from_secs(10);
 const FILES_MAX: usize = 32;
 
 /// Whether the system call that has got `ESTALE` reads or changes something.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Purpose {
     #[default]
     Read,
@@ -37,7 +38,7 @@ pub(super) enum Purpose {
 }
 
 /// Why an ESTALE retry may use an inode, wherever further renames have moved it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Reached {
     /// A lookup of the retry has found the inode.
     Found,
@@ -50,7 +51,7 @@ pub(super) enum Reached {
 }
 
 /// One thread's ESTALE retry. The default stands for a thread that has had no `ESTALE`.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct EstaleRetry {
     pub refused_at: Option<Duration>,
     purpose: Purpose,
@@ -77,7 +78,7 @@ impl EstaleRetry {
 
 /// The ESTALE retries by thread ID. All callers outside the mount's PID namespace have `NO_THREAD`,
 /// and share one entry.
-#[derive(Default)]
+#[derive(Default, Clone, Serialize, Deserialize)]
 pub(crate) struct EstaleRetries(Mutex<HashMap<ThreadId, EstaleRetry>>);
 
 impl EstaleRetries {
@@ -176,23 +177,8 @@ impl EstaleRetries {
         }
     }
 
-    /// Returns the thread, inode and time of the `ESTALE` of each retry under way, for a take-over.
-    pub(crate) fn save(&self, now: Duration) -> Vec<(ThreadId, InodeNo, Duration)> {
-        let refusal = |(thread, retry): (&ThreadId, &EstaleRetry)| {
-            if now >= retry.until {
-                return None;
-            }
-            let mut inodes = retry.inodes.as_ref()?.iter();
-            let refused = inodes.find(|(_, reached)| **reached != Reached::Found);
-            Some((*thread, refused.map_or(0, |(inode, _)| *inode), retry.refused_at?))
-        };
-        self.0.lock().iter().filter_map(refusal).collect()
-    }
-
-    pub(crate) fn load(&self, saved: Vec<(ThreadId, InodeNo, Duration)>) {
-        for (thread, inode, time) in saved {
-            self.begin(thread, Purpose::Unknown, [(inode, Reached::Refused)], time);
-        }
+    pub(crate) fn load(&self, saved: EstaleRetries) {
+        *self.0.lock() = saved.0.into_inner();
     }
 }
 

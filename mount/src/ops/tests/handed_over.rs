@@ -1,4 +1,4 @@
-//! What ends between the moments when a mount saves its state and its successor loads it.
+//! What a successor learns from a saved state, and what ends before it has loaded that.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use znodefs::recipe::LockMode;
 
 use super::comparison::Recorder;
 use super::*;
+use crate::locks::leftovers::Cause;
 
 /// Returns a mount of the same session.
 fn successor(tree: &TestTree, saved: &[u8]) -> Mount {
@@ -63,4 +64,37 @@ fn a_contender_that_the_state_lacks_is_deleted_after_an_outage() {
         let _mount = successor(&tree, &saved);
         until(|| tree.stat(&contender).is_none()).await;
     });
+}
+
+#[tokio::test]
+async fn a_successor_knows_all_about_a_lock() {
+    let mount = Mount::new();
+    let fs = &mount.filesystem;
+    let caller = Caller { thread: std::process::id(), ..ROOT_USER };
+    fs.symlink(caller, ROOT, "link@eph".as_ref(), "target".into()).await.unwrap();
+    let lock = fs.locks.registry().at("/link").next().unwrap().clone();
+    // No ancestor of the holder, so that it cannot be derived from them.
+    let taker = ProcessId { pid: 1, started: Duration::ZERO };
+    fs.locks.registry().fence_taker(lock.id(), taker);
+    fs.locks.add_leftover(lock.own_znode().unwrap(), Cause::Removal);
+
+    let next = successor(&mount.tree, &take_over::save(fs, 0).unwrap()).filesystem;
+    let inherited = next.locks.registry().get(lock.id()).unwrap().clone();
+    assert_eq!(inherited.znode().unwrap().is_link, Some(true));
+    assert_eq!(inherited.holder, lock.holder);
+    assert_eq!(next.locks.registry().takers(), [(lock.id(), taker)]);
+    assert_eq!(left_locks(&next).len(), 1);
+    assert_eq!(left_locks(&next), left_locks(fs));
+}
+
+#[tokio::test]
+async fn a_successor_lists_the_data_that_was_lost() {
+    let mount = Mount::new();
+    mount.tree.create("/f", Some("old"));
+    let handle = mount.open("/f", libc::O_WRONLY).await.unwrap();
+    mount.write(handle, 0, "new").await.unwrap();
+    mount.tree.set_acl("/f", "world:anyone:r");
+    assert!(mount.close(handle).await.is_err());
+    let next = successor(&mount.tree, &take_over::save(&mount.filesystem, 0).unwrap());
+    assert_eq!(lost_writes(&next.filesystem), 1);
 }

@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use znodefs::connection::IdentityFiles;
 
-use crate::formats::{convert, v1};
 use crate::options::{Behavior, MountOptions};
 pub(super) use table::help;
 use table::{Given, known};
@@ -19,7 +19,7 @@ use table::{Given, known};
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
 /// The users who may access the mount.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) enum Access {
     /// Only the mounting user (the kernel's default for FUSE).
     #[default]
@@ -222,8 +222,6 @@ fn nearest(name: &str) -> Vec<&'static str> {
     candidates.sort_unstable();
     candidates.into_iter().take(2).map(|(_, known)| known).collect()
 }
-
-convert!(enum Access = v1::Access { Owner, OwnerAndRoot, Everyone });
 
 #[cfg(test)]
 mod tests {

@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep, timeout};
 use znodefs::client::{Client, ConnectString, Operations, SessionState};
 
 use super::{Fixed, Handover, Identities, Offer, VERSION};
-use crate::formats::Convert;
 use crate::fuse::Served;
 use crate::fuse::session::{EventPosition, EventStream};
 use crate::process::channel::{self, Channel};
@@ -89,7 +88,7 @@ impl TakeOverListener {
             };
 
             // This send cannot block: the buffer of a new socket is empty.
-            let refuse = |reason: &str| drop(channel.send(Err::<u32, _>(reason)));
+            let refuse = |reason: &str| drop(channel.greet(Err(reason)));
             if !channel.is_with(nix::unistd::geteuid().as_raw()) {
                 refuse("only the mount's owner and root may do that");
                 continue;
@@ -101,18 +100,18 @@ impl TakeOverListener {
 
             let offer = Offer {
                 fixed: Fixed::of(plan, servers),
+                identities: Identities::of(plan),
                 servers: servers.servers.clone(),
                 is_connected: mount.is_connected(),
                 last_zxid: mount.client.last_zxid(),
                 has_watches: mount.events.is_some(),
             };
-            let identities = Identities::of(plan);
             let requests = self.requests.clone();
             // Ignore errors: a successor that rejects the mount's settings reports the reason
             // itself.
             tokio::task::spawn_blocking(move || {
-                channel.send(Ok::<_, String>(VERSION)).ok()?;
-                channel.send((offer, identities)).ok()?;
+                channel.greet(Ok(VERSION)).ok()?;
+                channel.send(offer).ok()?;
                 let limit = channel.receive().ok()?;
                 requests.send(TakeOverRequest { channel, limit }).ok()
             });
@@ -231,13 +230,13 @@ fn transfer(channel: &Channel, mount: &ServingMount) -> io::Result<()> {
     limit_next()?;
     let ticket = mount.client.ticket();
     let reported = mount.events.as_ref().map(|events| events.position()).unwrap_or_default();
-    let position = reported.max(EventPosition::end_of(ticket.last_zxid())).to_saved();
+    let position = reported.max(EventPosition::end_of(ticket.last_zxid()));
     channel.send(Ok::<_, String>(()))?;
     channel.send_device(mount.served.device())?;
 
-    let (mount, additions) = mount.served.save();
+    let mount = mount.served.save();
     limit_next()?;
-    channel.send((Handover { ticket, position, mount }, additions))?;
+    channel.send(Handover { ticket, position, mount })?;
 
     // The successor says that it is ready, and the answer gives the mount up for good.
     limit_next()?;

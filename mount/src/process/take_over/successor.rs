@@ -13,9 +13,8 @@ use znodefs::{SessionId, Zxid};
 use super::gap::{Backlog, Gap, Recording};
 use super::predecessor::ServingMount;
 use super::probe::{ProbeSession, other_ensemble};
-use super::{Fixed, Handover, Identities, Offer, VERSION, place, rights};
+use super::{Fixed, Handover, Offer, VERSION, place, rights};
 use crate::caller::mounts::MountEntry;
-use crate::formats::{Convert, Decoder, Extensions};
 use crate::fuse::session::{ClientService, EventStream, RootEvents, follow_again};
 use crate::fuse::take_over::Successor;
 use crate::inotify::supervisor::{ReplayHelper, WatchRefusal};
@@ -66,7 +65,7 @@ pub(in crate::process) async fn take_over(
 ) -> Result<TakenOver> {
     place::check_mountpoint(mount)?;
     let (owner, _) = mount.owner().context("the mount has no owner")?;
-    let (channel, (offer, identities)) = get_offer(mount.device, owner).await?;
+    let (channel, offer) = get_offer(mount.device, owner).await?;
     let predecessor = channel.peer();
     place::check_service(predecessor)?;
     offer.fixed.check(&Fixed::of(plan, servers))?;
@@ -88,7 +87,7 @@ pub(in crate::process) async fn take_over(
     let identity = MountIdentity::at(&mount.mountpoint)?;
     guard.arm(identity)?;
     let probe = ProbeSession::send(plan, servers, &offer).await?;
-    let may_lose_rights = !identities.are_kept_by(plan);
+    let may_lose_rights = !offer.identities.are_kept_by(plan);
     let attempt =
         Attempt { plan, servers, offer, identity, may_lose_rights, probe: probe.as_ref() };
     let taken = attempt.run(channel).await;
@@ -124,17 +123,16 @@ async fn receive<T: Send + 'static>(
     tokio::task::spawn_blocking(move || read(&channel).map(|message| (channel, message))).await?
 }
 
-async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, (Offer, Identities))> {
+async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, Offer)> {
     let read_offer = |channel: &Channel| {
         channel.set_limit(Some(ANSWER_LIMIT))?;
-        let version =
-            channel.receive::<Result<u32, String>>()?.map_err(|reason| anyhow!(reason))?;
+        let version = channel.receive_greeting()?.map_err(|reason| anyhow!(reason))?;
         ensure!(
             version == VERSION,
-            "its state has version {version}, and this release reads version {VERSION} (upgrade \
-             one release at a time)"
+            "its process is of a release whose state has version {version}, not {VERSION}, and keeps \
+             serving (stop the jobs that hold its locks, and restart the mount)"
         );
-        Ok(Decoder(&channel.receive_bytes()?).offer()?)
+        Ok(channel.receive()?)
     };
     let mut started = Instant::now();
     while started.elapsed() < SEARCH_LIMIT {
@@ -152,16 +150,13 @@ async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, (Offer, I
         }
         sleep(SEARCH_PAUSE).await;
     }
-    bail!(
-        "cannot reach its process: it is of a release without --take-over, or in another network \
-         namespace (unmount it and mount it again)"
-    )
+    bail!("cannot reach its process, which may be in another network namespace (restart the mount)")
 }
 
 /// Waits until the predecessor has quiesced. Returns its FUSE device and its state.
-fn read_state(channel: &Channel) -> Result<(File, (Handover, Extensions))> {
+fn read_state(channel: &Channel) -> Result<(File, Handover)> {
     channel.receive::<Result<(), String>>()?.map_err(|reason| anyhow!(reason))?;
-    Ok((channel.receive_device()?, Decoder(&channel.receive_bytes()?).state()?))
+    Ok((channel.receive_device()?, channel.receive()?))
 }
 
 /// Enables the watch filter after a take-over in an outage, once a server responds. Events are lost
@@ -201,8 +196,7 @@ impl Attempt<'_> {
         channel.set_limit(Some(quiesce_limit + ANSWER_LIMIT))?;
         channel.send(quiesce_limit)?;
         let (channel, (device, handover)) = receive(channel, read_state).await?;
-        let (Handover { mut ticket, position, mount }, extensions) = handover;
-        let position = Convert::from_saved(position);
+        let Handover { mut ticket, position, mount } = handover;
         if let Some(probe) = self.probe {
             probe.client.recommend_server(&mut ticket);
         }
@@ -220,9 +214,8 @@ impl Attempt<'_> {
         std::mem::forget(client.clone());
         let service = Arc::new(ClientService::new(client.clone(), outside, events.clone()));
         let filesystem = Arc::new(plan.filesystem(service, mount.clock(), identity));
-        let state = (mount, extensions);
         let successor =
-            Successor::load(filesystem.clone(), plan.mount_options(), device, helper, state)?;
+            Successor::load(filesystem.clone(), plan.mount_options(), device, helper, mount)?;
         let is_early = ticket.session_id() == SessionId(0) && ticket.last_zxid() == Zxid::ZERO;
         successor.served().set_early(is_early);
         let resumed = if is_early {

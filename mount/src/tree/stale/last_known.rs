@@ -13,19 +13,17 @@ mod tests;
 mod unread;
 mod znode;
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use lru::LruCache;
+use serde::{Deserialize, Serialize};
 use znodefs::subtree::ancestry;
 use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
 use znodefs::wire::{EventType, Request, Response, WatchedEvent};
 use znodefs::{ErrorCode, Permissions, Zxid, path};
 
-use crate::formats::Convert;
-use crate::formats::v1::{self, SavedEntries};
-use crate::formats::v7::Format7;
 use crate::metadata::permission::ProvedIdentities;
 use crate::options::limit::Limit;
 use completeness::Completeness;
@@ -81,6 +79,10 @@ struct Sent {
     path: Arc<str>,
     is_change: bool,
 }
+
+/// The entries by path in a take-over, least recently used first.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedEntries(Vec<(Arc<str>, Entry)>);
 
 pub(super) struct LastKnown {
     entries: LruCache<Arc<str>, Entry>,
@@ -491,36 +493,13 @@ impl LastKnown {
         self.due.pop(znode);
     }
 
-    pub(super) fn save(&self) -> (SavedEntries, Format7) {
-        let mut entries = Vec::new();
-        let mut read_parts = Vec::new();
-        for (znode, entry) in self.entries.iter().rev() {
-            let wanted = entry.kept().to_saved();
-            entries.push((znode.clone(), v1::Entry { wanted, ..entry.to_saved() }));
-            if entry.kept() != entry.wanted {
-                read_parts.push((znode.clone(), entry.wanted.to_saved()));
-            }
-        }
-        (SavedEntries(entries), Format7 { read_parts })
+    pub(super) fn save(&self) -> SavedEntries {
+        let entries = self.entries.iter().rev();
+        SavedEntries(entries.map(|(znode, entry)| (znode.clone(), entry.clone())).collect())
     }
 
-    pub(super) fn load(&mut self, saved: SavedEntries, v7: Format7) {
-        let mut read_parts: HashMap<_, _> = v7.read_parts.into_iter().collect();
-        let convert = |(znode, saved)| {
-            let mut entry = Entry::from_saved(saved);
-            if let Some(read) = read_parts.remove(&znode) {
-                entry.ahead = std::mem::replace(&mut entry.wanted, Parts::from_saved(read));
-            }
-            (znode, entry)
-        };
-        let entries: Vec<(Arc<str>, Entry)> = saved.0.into_iter().map(convert).collect();
-
-        // Mounts before 0.8 do not record the use of the directories on a path.
-        let read = entries.iter().filter(|(_, entry)| entry.wanted != Parts::default());
-        let above: BTreeSet<Box<str>> =
-            read.flat_map(|(znode, _)| ancestry(znode).skip(1).map(Box::from)).collect();
-        for (znode, mut loaded) in entries {
-            loaded.wanted.acl |= above.contains(&*znode);
+    pub(super) fn load(&mut self, saved: SavedEntries) {
+        for (znode, loaded) in saved.0 {
             self.add(&znode, loaded.wanted);
             self.update(&znode, |entry| *entry = loaded);
         }

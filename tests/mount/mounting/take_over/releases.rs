@@ -1,8 +1,9 @@
-//! An upgrade from the last release, and a rollback to it.
+//! Programs keep everything when a mount is taken over, and when another release refuses to.
 
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -30,7 +31,7 @@ fn write_is(holder: &mut Background, outcome: &str) {
     holder.wait_for(outcome);
 }
 
-fn programs_keep_everything(predecessor: &Path, successor: &Path) {
+fn programs_keep_everything(predecessor: &Path, take_over: impl FnOnce(&mut Mount, &str)) {
     let server = Znoded::start();
     let source = server.address();
     let mut mount = Mount::of_build(predecessor, &source, &[]);
@@ -53,7 +54,7 @@ fn programs_keep_everything(predecessor: &Path, successor: &Path) {
     let mut log = File::options().append(true).open(mount.join("log")).unwrap();
     log.write_all(b"second\n").unwrap();
 
-    mount.take_over_by(successor, &[&source]);
+    take_over(&mut mount, &source);
 
     assert_eq!(read(&mount, "@status/session"), session);
     assert_eq!(client.data("/half").unwrap(), "first\n");
@@ -74,32 +75,49 @@ fn programs_keep_everything(predecessor: &Path, successor: &Path) {
     wait_until("the lock has ended with its holder", LIMIT, || client.stat("/kept").is_none());
 }
 
-#[test]
-fn an_upgrade_keeps_locks_fences_files_and_watchers() {
-    let Some(release) = LastRelease::find() else { return };
-    programs_keep_everything(&release.binary("znode-mount"), &binary("znode-mount"));
+/// Runs a take-over that must fail, and returns its message.
+fn refusal(successor: &Path, mount: &Mount, source: &str) -> String {
+    let mut command = Command::new(successor);
+    let output = command.args(["--take-over", source]).arg(mount.join("")).output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    String::from_utf8(output.stderr).unwrap()
 }
 
 #[test]
-fn a_rollback_keeps_locks_fences_files_and_watchers() {
-    let Some(release) = LastRelease::find() else { return };
-    programs_keep_everything(&binary("znode-mount"), &release.binary("znode-mount"));
+fn a_take_over_keeps_locks_fences_files_and_watchers() {
+    programs_keep_everything(&binary("znode-mount"), |mount, source| mount.take_over(&[source]));
 }
 
-/// A mount of 0.3 hands over no such directories. `scripts/test-upgrade` runs this with one.
+/// The state of 0.11 has another version. With a later last release, this take-over must succeed.
 #[test]
-fn an_upgrade_keeps_a_watch_below_forgotten_directories() {
+fn a_mount_of_the_last_release_serves_on_until_its_restart() {
     let Some(release) = LastRelease::find() else { return };
+    programs_keep_everything(&release.binary("znode-mount"), |mount, source| {
+        let message = refusal(&binary("znode-mount"), mount, source);
+        assert!(message.contains("restart the mount"), "{message}");
+    });
+}
+
+#[test]
+fn the_last_release_refuses_a_rollback_and_the_mount_serves_on() {
+    let Some(release) = LastRelease::find() else { return };
+    programs_keep_everything(&binary("znode-mount"), |mount, source| {
+        let message = refusal(&release.binary("znode-mount"), mount, source);
+        assert!(message.contains("its state has version 2"), "{message}");
+    });
+}
+
+#[test]
+fn a_take_over_keeps_a_watch_below_forgotten_directories() {
     let server = Znoded::start();
     let link = Proxy::of(&server.address());
-    let mut mount = Mount::of_build(&release.binary("znode-mount"), link.address(), &[]);
+    let mut mount = Mount::of(link.address(), &[]);
     mount.sh("mkdir -p a/b/c").ok();
     let watcher = Background::start(&mount, "exec inotifywait -m -e create --format %f a/b/c");
     watcher.wait_for("Watches established.");
     mount.free_names();
-    // The event arrives while the successor still looks the directories up.
     link.delay(Duration::from_millis(200));
-    mount.take_over_by(&binary("znode-mount"), &[link.address()]);
+    mount.take_over(&[link.address()]);
     WireClient::connect(&server.address()).create("/a/b/c/new", None);
     watcher.wait_for("new");
 }

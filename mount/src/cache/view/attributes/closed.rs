@@ -6,6 +6,7 @@
 //! the ACL event of each is compared with the announced state. If an outage hides these events, the
 //! comparison starts at the zxid at which access was lost.
 
+use serde::{Deserialize, Serialize};
 use znodefs::{Stat, Zxid, path};
 
 use super::{AttributeEvents, KernelView, Unreadable};
@@ -16,7 +17,7 @@ use crate::events::announcer::Announcer;
 
 /// The range of zxids in which a directory was unreadable, so that its entries caused no watch
 /// events.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Gap {
     after: Zxid,
     /// `None` while the directory is still unreadable.
@@ -86,13 +87,6 @@ impl ClosedDirectories<'_> {
     /// Records that a comparison has found all differences in a directory.
     pub(crate) fn compared(&mut self, directory: &str) {
         self.attributes.gaps.remove(directory);
-    }
-
-    /// Returns the unreadable directories for a take-over, as arguments of
-    /// [`Self::close_with_entries`].
-    pub(crate) fn save(&self) -> Vec<(String, Zxid)> {
-        let closed = self.attributes.gaps.iter().filter(|(_, gap)| gap.until.is_none());
-        closed.map(|(directory, gap)| (directory.to_string(), gap.after)).collect()
     }
 }
 

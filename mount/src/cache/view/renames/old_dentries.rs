@@ -4,13 +4,15 @@
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::LATE_REQUEST;
 use crate::kernel::InodeNo;
 
-#[derive(Default)]
+#[derive(Default, Clone, Serialize, Deserialize)]
 pub(in crate::cache::view) struct OldDentries {
     /// The inode and the parent of each old dentry that is not invalidated yet.
-    pub(super) valid: HashSet<(InodeNo, InodeNo)>,
+    pub(in crate::cache::view) valid: HashSet<(InodeNo, InodeNo)>,
     /// The inodes that had an old dentry within the last [`LATE_REQUEST`], each with the time at
     /// which the dentry ended. Oldest first.
     pub(super) recent: VecDeque<(InodeNo, Duration)>,

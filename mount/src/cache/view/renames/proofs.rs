@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
 use znodefs::Zxid;
 
 use super::KernelView;
@@ -16,7 +17,7 @@ const VERDICTS_MAX: Limit = Limit::new(1024, 2);
 
 /// The first rename that a file has moved with although neither the server nor a marker confirmed
 /// it.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub(in crate::cache::view) struct UnconfirmedRename {
     /// The zxid of the rename. Only older values are certainly the moved file's, and can confirm
     /// the rename.
@@ -24,7 +25,7 @@ pub(in crate::cache::view) struct UnconfirmedRename {
     pub was_empty: bool,
 }
 
-#[derive(Default)]
+#[derive(Default, Clone, Serialize, Deserialize)]
 pub(crate) struct Proofs {
     /// Whether each of the last transactions is a rename, if the server or a marker has said so.
     pub(super) verdicts: BTreeMap<Zxid, bool>,

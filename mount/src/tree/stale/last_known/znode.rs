@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use znodefs::file_view::is_parent;
 use znodefs::recipe::lock_directory::{HOLDER, is_marked, may_be_lock_directory};
 use znodefs::wire::Response;
@@ -11,7 +12,6 @@ use znodefs::{Acl, ErrorCode, SessionId, Stat, Zxid};
 
 use super::Read;
 use super::unread::Spare;
-use crate::formats::{convert, v1};
 use crate::tree::count_child;
 
 /// The memory for an entry, and for each name or ACL entry in it, in addition to their bytes.
@@ -33,7 +33,7 @@ pub(in super::super) fn stat_of(response: &Response) -> Option<&Stat> {
 }
 
 /// A subset of a znode's ACL, data and list of children.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Parts {
     pub acl: bool,
     pub data: bool,
@@ -59,7 +59,7 @@ impl Parts {
     }
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) enum Found {
     #[default]
     Unknown,
@@ -69,7 +69,7 @@ pub(crate) enum Found {
     Present(Box<Present>),
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Present {
     stat: Stat,
     acl: Option<Vec<Acl>>,
@@ -89,7 +89,7 @@ impl Present {
     }
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Names {
     names: BTreeSet<Box<str>>,
     cost: usize,
@@ -109,7 +109,7 @@ impl Names {
     }
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Entry {
     /// Which of ACL, data and children programs have read, and are therefore kept up to date. Any
     /// use of the znode counts as a read of its ACL.
@@ -117,6 +117,7 @@ pub(super) struct Entry {
     /// The contents that are kept up to date only so that the znode's directory stays complete.
     pub ahead: Parts,
     /// Whether the names of the children are being fetched for a program's listing.
+    #[serde(skip)]
     pub is_being_listed: bool,
     found: Found,
     /// Whether the cached state was still current at the session's last reply. Only then may it be
@@ -334,12 +335,3 @@ impl Entry {
         }))
     }
 }
-
-convert! {
-    struct Entry = v1::Entry { wanted, found, is_confirmed }
-    unsaved { ahead, is_being_listed }
-}
-convert!(struct Parts = v1::Parts { acl, data, children });
-convert!(enum Found = v1::Found { Unknown, Absent, Denied, Present(znode) });
-convert!(struct Present = v1::Present { stat, acl, data, children });
-convert!(struct Names = v1::Names { names, cost });

@@ -1,0 +1,83 @@
+//! The encoding of the state that a mount hands to its successor: MessagePack with the names of
+//! fields, so that the working types can derive it.
+//!
+//! A successor reads the state of the release before its own. So a new field needs
+//! `#[serde(default)]`, a renamed one `#[serde(alias)]`, and a removed one must be read for one more
+//! release. A field that is missing or unknown fails the take-over, and the predecessor serves on.
+//! `#[serde(skip)]` marks what ends with the process, such as the state of a task.
+
+use std::io;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub(crate) fn encode(state: &impl Serialize) -> io::Result<Vec<u8>> {
+    rmp_serde::to_vec_named(state).map_err(io::Error::other)
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    let unreadable = |cause: String| {
+        io::Error::other(format!("this release cannot read its state: {cause} (restart the mount)"))
+    };
+    // serde alone would drop an unknown field, and take a missing `Option` for `None`.
+    let mut unknown = None;
+    let mut decoder = rmp_serde::Deserializer::from_read_ref(bytes);
+    let state = serde_ignored::deserialize(&mut decoder, |field| {
+        unknown.get_or_insert_with(|| field.to_string());
+    });
+    let state = state.map_err(|error| unreadable(error.to_string()))?;
+    match unknown {
+        Some(field) => Err(unreadable(format!("unknown field `{field}`"))),
+        None => Ok(state),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::Deserialize;
+
+    use super::*;
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Before {
+        count: u32,
+        taker: Option<u32>,
+    }
+
+    fn read_as<T: DeserializeOwned>() -> Result<Vec<T>, String> {
+        let bytes = encode(&[Before { count: 1, taker: Some(2) }]).unwrap();
+        decode(&bytes).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn fields_can_be_added_reordered_and_renamed() {
+        #[derive(Debug, PartialEq, Deserialize)]
+        struct After {
+            #[serde(default)]
+            is_new: bool,
+            #[serde(alias = "taker")]
+            holder: Option<u32>,
+            count: u64,
+        }
+        assert_eq!(read_as(), Ok(vec![After { is_new: false, holder: Some(2), count: 1 }]));
+    }
+
+    #[test]
+    fn a_new_field_without_a_default_is_an_error() {
+        #[derive(Debug, PartialEq, Deserialize)]
+        struct After {
+            is_new: bool,
+        }
+        assert!(read_as::<After>().unwrap_err().contains("missing field `is_new`"));
+    }
+
+    #[test]
+    fn an_option_that_was_renamed_without_an_alias_is_an_error() {
+        #[derive(Debug, PartialEq, Deserialize)]
+        struct After {
+            count: u32,
+            holder: Option<u32>,
+        }
+        assert!(read_as::<After>().unwrap_err().contains("unknown field `0.taker`"));
+    }
+}
