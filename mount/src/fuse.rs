@@ -38,8 +38,6 @@ use crate::inotify::supervisor::{EventsDefect, ReplayHelper};
 use crate::naming::MARKER_PREFIX;
 use crate::ops::files::close::hard;
 use crate::ops::{Filesystem, files};
-use crate::options::MountOptions;
-use crate::tree::Service;
 use protocol::Protocol;
 use route::Router;
 use session::EventStream;
@@ -69,22 +67,8 @@ pub struct Served {
 /// Serves a mount that the caller has made and will unmount. `device` is its open `/dev/fuse`.
 /// Without `watching`, local programs get no events for remote changes, and nothing is cached.
 /// Fails if the handshake with the kernel does.
-pub fn serve(
-    service: Arc<dyn Service>,
-    options: MountOptions,
-    device: OwnedFd,
-    runtime: Handle,
-    watching: Option<Watching>,
-) -> io::Result<Served> {
-    let filesystem = Filesystem::new(service, &options);
-    let is_early = false;
-    serve_filesystem(filesystem, &options, device, runtime, watching, is_early)
-}
-
-/// Like [`serve`], for a file system with settings that [`MountOptions`] lacks.
-pub(crate) fn serve_filesystem(
+pub(crate) fn serve(
     filesystem: Filesystem,
-    options: &MountOptions,
     device: OwnedFd,
     runtime: Handle,
     watching: Option<Watching>,
@@ -98,7 +82,7 @@ pub(crate) fn serve_filesystem(
     if let Some(events) = events {
         events.attach(&served.filesystem);
     }
-    served.start(session, options, runtime)?;
+    served.start(session, runtime)?;
     Ok(served)
 }
 
@@ -148,14 +132,9 @@ impl Served {
     }
 
     /// Starts the background tasks, and the thread that reads the kernel's requests.
-    fn start(
-        &self,
-        session: FuseSession,
-        options: &MountOptions,
-        runtime: Handle,
-    ) -> io::Result<()> {
+    fn start(&self, session: FuseSession, runtime: Handle) -> io::Result<()> {
         let Served { filesystem, is_disconnected, finished, .. } = self.clone();
-        if options.cache {
+        if filesystem.tree.options().cache {
             filesystem.cache.start_caching();
         }
         let tasks = [

@@ -13,9 +13,11 @@ pub use crate::cache::inode_table::ROOT;
 pub use crate::cache::listing::DirectoryEntry;
 pub use crate::caller::Caller;
 pub use crate::caller::descriptors::Scans;
+pub use crate::caller::process::Proc;
 pub use crate::caller::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
 pub use crate::fuse::interruption::Signals;
 use crate::fuse::replay;
+pub use crate::kernel::system::SystemTimer;
 pub use crate::kernel::{Forget, Kernel, ReplayAction, ReplayCommand, ReplayError, Timer, Waiting};
 use crate::kernel::{HandleNo, InodeNo};
 use crate::locks::registry::Lock;
@@ -25,7 +27,6 @@ pub use crate::naming::NAME_LENGTH_MAX;
 pub use crate::ops::cacheable::{LookupOutcome, Validity};
 pub use crate::ops::{Filesystem, directories::ListingValidity};
 pub use crate::ops::{files::Opened, lookup::LookupReply, rename::RenameKind};
-use crate::options::Behavior;
 pub use crate::tree::PendingReply;
 pub use requests::CacheableRequests;
 pub use steps::{ReadNow, WrittenNow};
@@ -102,18 +103,6 @@ pub fn set_limits(fs: &Filesystem, limits: Limits) {
     }
 }
 
-pub fn make_fresh(fs: &Filesystem) {
-    fs.configure(Behavior { fresh: true, ..fs.tree.behavior() });
-}
-
-pub fn make_hard(fs: &Filesystem) {
-    fs.configure(Behavior { hard: true, ..fs.tree.behavior() });
-}
-
-pub fn ignore_flags(fs: &Filesystem) {
-    fs.configure(Behavior { no_flags: true, ..fs.tree.behavior() });
-}
-
 /// Returns how often buffered data was dropped.
 pub fn lost_writes(fs: &Filesystem) -> usize {
     fs.committer.loss_count()
@@ -160,7 +149,6 @@ impl Filesystem {
 #[rustfmt::skip]
 impl Filesystem {
     pub fn start_caching(&self) { self.cache.start_caching() }
-    pub fn set_nostream(&self, is_set: bool) { self.configure(Behavior { no_stream: is_set, ..self.tree.behavior() }) }
     pub fn forget_listing(&self, directory: InodeNo) { self.cache.forget(Forget::Listing(directory)); }
     pub fn replayed_lookup(&self, parent: InodeNo, name: &OsStr) -> Result<LookupReply>
         { replay::lookup(self, parent, name) }

@@ -1,6 +1,6 @@
 //! Mounts a ZooKeeper tree as a file system, as a FUSE client of the ZooKeeper protocol.
 //!
-//! Start with [`serve()`], which connects a session ([`Service`]) with a mountpoint.
+//! Start with [`run`], which connects a session with a mountpoint.
 //! `mount/README.md` shows the layers of the modules, whose imports run one way, and
 //! `docs/semantics.md` the effect of each system call. Only tests need the module `harness`.
 //! This crate is internal: the supported API is `znodefs-client`.
@@ -29,9 +29,9 @@ mod process;
 mod tree;
 
 pub use fuse::session::{ClientService, EventStream, RootEvents};
-pub use fuse::{Served, Watching, serve};
+pub use fuse::{Served, Watching};
 pub use inotify::supervisor::ReplayHelper;
-pub use options::{CACHED_BYTES_MAX_DEFAULT, MountOptions};
+pub use options::{Budget, CACHED_BYTES_MAX_DEFAULT, MountOptions};
 pub use process::run;
 pub use tree::Service;
 

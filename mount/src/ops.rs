@@ -29,17 +29,15 @@ use crate::cache::prefetch::Prefetcher;
 use crate::cache::reader::Reader;
 use crate::cache::recent::Recent;
 use crate::cache::view::ViewOptions;
-use crate::caller::process::Proc;
 use crate::caller::processes::Processes;
 use crate::files::OpenFiles;
 use crate::files::commit::Committer;
 use crate::inotify::replayer::Replayer;
-use crate::kernel::system::SystemTimer;
 use crate::kernel::{InodeNo, Kernel, Timer};
 use crate::locks::Locks;
 use crate::metadata::permission::ProvedIdentities;
 use crate::naming::flags::FlagUsers;
-use crate::options::{Behavior, MountOptions};
+use crate::options::MountOptions;
 use crate::tree::barriers::Barriers;
 use crate::tree::stale::Stale;
 use crate::tree::{Service, Tree};
@@ -74,24 +72,13 @@ pub struct Filesystem {
 }
 
 impl Filesystem {
-    pub fn new(service: Arc<dyn Service>, options: &MountOptions) -> Filesystem {
-        Filesystem::with_clock(service, options, Arc::new(SystemTimer::start()))
-    }
-
-    pub fn with_clock(
+    pub fn new(
         service: Arc<dyn Service>,
-        options: &MountOptions,
-        clock: Arc<dyn Timer>,
-    ) -> Filesystem {
-        Filesystem::with_processes(service, options, clock, Arc::new(Proc::default()))
-    }
-
-    pub fn with_processes(
-        service: Arc<dyn Service>,
-        options: &MountOptions,
+        options: MountOptions,
         clock: Arc<dyn Timer>,
         processes: Arc<dyn Processes>,
     ) -> Filesystem {
+        let options = Arc::new(options);
         let identities = ProvedIdentities::new(options.identities.clone())
             .with_certificate(options.certificate_subject.clone());
         let view = ViewOptions {
@@ -103,9 +90,9 @@ impl Filesystem {
             Stale::new(limit, options.cached_bytes_max, identities.clone(), clock.clone())
         });
 
-        let tree = Tree::new(service, clock.clone());
+        let tree = Tree::new(service, clock.clone(), options.clone()).with_stale(stale);
         let cache = Arc::new(Cache::new(view, clock));
-        let tree = tree.with_empty_directories(options.empty_is_directory).with_stale(stale);
+        cache.lock().sweeper().set_budget(options.budget);
         let has_identity = !identities.is_empty() || options.certificate_subject.is_some();
         let tree = tree.with_identity(has_identity);
 
@@ -117,7 +104,7 @@ impl Filesystem {
         let prefetcher = Prefetcher::new(Reader::new(tree.accepting_stale(), cache.clone()));
 
         Filesystem {
-            access: Access::new(options, identities.clone()),
+            access: Access::new(&options, identities.clone()),
             committer: Arc::new(Committer::new(
                 tree.clone(),
                 cache.clone(),
@@ -147,12 +134,6 @@ impl Filesystem {
     /// Starts reporting remote changes to the kernel. The replayer must run.
     pub fn attach(&self, kernel: Arc<dyn Kernel>) {
         self.cache.attach(kernel);
-    }
-
-    /// Applies the options that [`MountOptions`] lacks. Call it before the first request.
-    pub(crate) fn configure(&self, behavior: Behavior) {
-        *self.tree.options.write() = behavior;
-        self.cache.lock().sweeper().set_budget(behavior.budget);
     }
 
     /// `FORGET`.

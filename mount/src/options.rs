@@ -7,7 +7,7 @@ use std::time::Duration;
 /// The default of [`MountOptions::cached_bytes_max`].
 pub const CACHED_BYTES_MAX_DEFAULT: usize = 64 << 20;
 
-/// How a tree is shown and who may access it.
+/// How a tree is shown and who may access it. Every layer reads them with `Tree::options`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountOptions {
     /// The default owner of files; `None` is the mounting user.
@@ -47,6 +47,17 @@ pub struct MountOptions {
     pub cached_bytes_max: usize,
     /// `stale=`: for how long reads are answered from old data while the servers have no quorum.
     pub stale: Option<Duration>,
+    /// `fresh`: every read catches up with the leader first.
+    pub fresh: bool,
+    /// `hard`: calls wait for a server during an outage.
+    pub hard: bool,
+    /// `noflags`: open flags never make a znode ephemeral or sequential.
+    pub no_flags: bool,
+    /// `nostream`: appended data is committed only at a close.
+    pub no_stream: bool,
+    /// `close_after_rename`: a file that another host renames is reported as written and closed too.
+    pub close_after_rename: bool,
+    pub budget: Budget,
 }
 
 impl Default for MountOptions {
@@ -70,25 +81,19 @@ impl Default for MountOptions {
             cache: true,
             cached_bytes_max: CACHED_BYTES_MAX_DEFAULT,
             stale: None,
+            fresh: false,
+            hard: false,
+            no_flags: false,
+            no_stream: false,
+            close_after_rename: false,
+            budget: Budget::default(),
         }
     }
 }
 
-/// The options that were added after the release of [`MountOptions`], which is public and cannot
-/// get new fields. Every layer can read them with `Tree::behavior`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Behavior {
-    pub no_flags: bool,
-    pub no_stream: bool,
-    pub fresh: bool,
-    pub hard: bool,
-    pub close_after_rename: bool,
-    pub budget: Budget,
-}
-
 /// The cache limits for inodes and replies that no program holds open or watches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Budget {
+pub struct Budget {
     /// `cache_names=`: the maximum number of unused entries in each cache.
     pub names: usize,
     /// `cache_time=`: the time between two sweeps.

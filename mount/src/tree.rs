@@ -27,7 +27,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use znodefs::client::{Error, Operations, Reply, SessionState};
 use znodefs::recipe::EventHub;
@@ -35,7 +34,7 @@ use znodefs::wire::{FRAME_LENGTH_MAX_DEFAULT, Request};
 use znodefs::{SessionId, Stat, Zxid};
 
 use crate::kernel::{Timer, Waiting};
-use crate::options::Behavior;
+use crate::options::MountOptions;
 use acl_table::holder_names;
 pub(crate) use binding::Condition;
 pub(crate) use change::next_version;
@@ -136,14 +135,10 @@ pub(crate) struct Tree {
     is_followed: bool,
     /// Whether the session has credentials or a certificate.
     has_identity: bool,
-    /// Whether znodes that other clients have created with zero bytes are directories
-    /// (`empty=dir`).
-    reads_empty_as_null: bool,
     /// The cache of `-o stale`, and whether it may serve the reads of this clone of the tree.
     stale: Option<Arc<stale::Stale>>,
     accepts_stale: bool,
-    /// The mount options that all layers can read. Set by `Filesystem::configure`.
-    pub options: Arc<RwLock<Behavior>>,
+    options: Arc<MountOptions>,
     shared: Arc<Shared>,
 }
 
@@ -175,7 +170,11 @@ struct Shared {
 }
 
 impl Tree {
-    pub(crate) fn new(service: Arc<dyn Service>, clock: Arc<dyn Timer>) -> Tree {
+    pub(crate) fn new(
+        service: Arc<dyn Service>,
+        clock: Arc<dyn Timer>,
+        options: Arc<MountOptions>,
+    ) -> Tree {
         let shared = Arc::default();
         Tree {
             service,
@@ -183,25 +182,19 @@ impl Tree {
             is_absolute: false,
             is_followed: true,
             has_identity: false,
-            reads_empty_as_null: false,
-            options: Arc::default(),
+            options,
             stale: None,
             accepts_stale: false,
             shared,
         }
     }
 
-    /// Sets whether znodes that other clients have created with zero bytes are directories.
-    pub(crate) fn with_empty_directories(self, reads_empty_as_null: bool) -> Tree {
-        Tree { reads_empty_as_null, ..self }
-    }
-
     pub(crate) fn with_identity(self, has_identity: bool) -> Tree {
         Tree { has_identity, ..self }
     }
 
-    pub(crate) fn behavior(&self) -> Behavior {
-        *self.options.read()
+    pub(crate) fn options(&self) -> &MountOptions {
+        &self.options
     }
 
     /// Returns a clone whose paths are absolute: the chroot is not added to them.

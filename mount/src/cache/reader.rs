@@ -58,7 +58,7 @@ impl Reader {
     pub(super) fn cached(&self, path: &str) -> Option<Znode> {
         let replies = &mut *self.cache.replies();
         // Without watch events for ACLs, a cached ACL is recent but may not be current.
-        let is_current = replies.metadata.has_all_events || !self.tree.behavior().fresh;
+        let is_current = replies.metadata.has_all_events || !self.tree.options().fresh;
         let state = replies.metadata.state(path, replies.now)?;
         (is_current && self.tree.may_skip(Read::Acl, path)).then(|| state.clone())
     }

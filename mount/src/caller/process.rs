@@ -31,7 +31,7 @@ const SEARCHED_MAX: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
 
 const START_TIMES_MAX: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
 
-pub(crate) struct Proc {
+pub struct Proc {
     /// The start times of the processes that were seen last, for when `stat` cannot be read.
     start_times: Mutex<LruCache<RawPid, Duration>>,
     /// The sorted inodes that each process had open at its last scan. A process inherits files only

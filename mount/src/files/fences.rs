@@ -165,7 +165,7 @@ impl Committer {
     /// Returns whether calls wait out an outage. After taking over from a `hard` mount, they do so
     /// even without that option until the inherited closes are done.
     pub(crate) fn is_hard(&self) -> bool {
-        self.tree.behavior().hard || self.closes.has_kept()
+        self.tree.options().hard || self.closes.has_kept()
     }
 
     /// Waits for a condition on the queue of closes and the connection.

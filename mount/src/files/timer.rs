@@ -20,7 +20,7 @@ const TICK: Duration = Duration::from_millis(100);
 impl Committer {
     /// Arms the timer of interim commits. Call this after anything that may make such a commit due.
     pub(crate) fn set_timer(self: &Arc<Self>) {
-        if self.tree.behavior().no_stream || self.is_timer_set.swap(true, Ordering::SeqCst) {
+        if self.tree.options().no_stream || self.is_timer_set.swap(true, Ordering::SeqCst) {
             return;
         }
         let this = self.clone();
@@ -40,7 +40,7 @@ impl Committer {
         logs.retain(|file| context.decide(file).is_some());
         logs.sort_by_cached_key(|file| file.last_change());
         for log in logs {
-            if self.is_served() && !self.tree.behavior().no_stream {
+            if self.is_served() && !self.tree.options().no_stream {
                 Box::pin(self.commit_due(&log, context.trigger)).await;
             }
         }

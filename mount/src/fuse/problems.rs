@@ -123,7 +123,7 @@ async fn log_outage(served: &Served, client: &Client) {
 
 fn effect_on_calls(served: &Served, client: &Client, outage: Duration) -> String {
     let timeout = client.negotiated_timeout();
-    let effect = if served.filesystem.tree.behavior().hard || served.is_early() {
+    let effect = if served.filesystem.tree.options().hard || served.is_early() {
         "wait until one does".to_string()
     } else if outage < timeout {
         format!("wait, and fail after {} s", timeout.as_secs_f64())

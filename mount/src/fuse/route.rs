@@ -334,7 +334,7 @@ async fn answer_program(
     let answer = || answer_from_tree(fs, caller, &estale, inode, call);
 
     let once = async {
-        if fs.tree.behavior().fresh && call.reads_tree() {
+        if fs.tree.options().fresh && call.reads_tree() {
             Box::pin(catch_up(fs, inode, call)).await?;
         }
 

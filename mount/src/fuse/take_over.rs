@@ -24,7 +24,6 @@ use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::system::SystemTimer;
 use crate::ops::Filesystem;
 use crate::ops::saved::{InheritedLocks, SavedFilesystem};
-use crate::options::MountOptions;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedMount {
@@ -111,14 +110,12 @@ impl Served {
 pub(crate) struct Successor {
     served: Served,
     session: FuseSession,
-    options: MountOptions,
     inherited: InheritedLocks,
 }
 
 impl Successor {
     pub(crate) fn load(
         filesystem: Arc<Filesystem>,
-        options: MountOptions,
         device: File,
         helper: Option<ReplayHelper>,
         saved: SavedMount,
@@ -126,7 +123,7 @@ impl Successor {
         let (served, session) = continue_session(filesystem, device, helper, saved.protocol)?;
         served.router.status.open.load(saved.status_files);
         let inherited = served.filesystem.load(saved.filesystem);
-        Ok(Successor { served, session, options, inherited })
+        Ok(Successor { served, session, inherited })
     }
 
     pub(crate) fn served(&self) -> &Served {
@@ -136,8 +133,8 @@ impl Successor {
     /// Serves the mount, which the predecessor must have given up. `catch_up` is called once the
     /// locks are restored, before the first request.
     pub(crate) fn start(self, catch_up: impl FnOnce()) -> io::Result<Served> {
-        let Successor { served, session, options, inherited } = self;
-        if options.cache {
+        let Successor { served, session, inherited } = self;
+        if served.filesystem.tree.options().cache {
             served.filesystem.cache.start_caching();
         }
 
@@ -159,7 +156,7 @@ impl Successor {
                 reply,
             ));
         }
-        served.start(session, &options, Handle::current())?;
+        served.start(session, Handle::current())?;
         Ok(served)
     }
 }

@@ -18,7 +18,7 @@ use znodefs::program::helper::Helper;
 use super::{Timer, Waiting};
 use crate::kernel::ThreadId;
 
-pub(crate) struct SystemTimer {
+pub struct SystemTimer {
     started: Instant,
     /// The clock's reading at `started`; not zero after a take-over.
     offset: Duration,
@@ -26,7 +26,7 @@ pub(crate) struct SystemTimer {
 
 #[allow(clippy::disallowed_methods, reason = "the file system's only source of time")]
 impl SystemTimer {
-    pub(crate) fn start() -> SystemTimer {
+    pub fn start() -> SystemTimer {
         SystemTimer::continuing(Duration::ZERO)
     }
 

@@ -111,7 +111,7 @@ pub(crate) fn entry_validity(
         return Validity::default();
     };
     let may_keep = fs.estale_retries.allows_caching(number, fs.tree.now())
-        && !fs.tree.behavior().fresh
+        && !fs.tree.options().fresh
         && view.may_keep_name(asked, parent, name, number);
     if may_keep {
         Validity { name: FOREVER, attributes: attributes_validity(fs, &view, asked, number) }
@@ -135,7 +135,7 @@ pub(crate) fn attributes_validity(
     let Some(inode) = view.inodes().get(number) else { return Duration::ZERO };
     let may_keep = view.may_keep_attributes(asked, number)
         && !fs.files.has_own_length(number, inode.length())
-        && !fs.tree.behavior().fresh
+        && !fs.tree.options().fresh
         && fs.misses.of(inode).is_empty();
     if may_keep { view.replies().acl_validity(&inode.path) } else { Duration::ZERO }
 }
@@ -197,7 +197,7 @@ pub(crate) async fn known_attributes(
         looked.is_some_and(|asked| view.is_unchanged(asked, inode))
             || opened.is_some_and(|asked| view.is_current(asked, inode))
     };
-    if !is_known || fs.tree.behavior().fresh || !fs.barriers.is_settled(inode) {
+    if !is_known || fs.tree.options().fresh || !fs.barriers.is_settled(inode) {
         return None;
     }
     let known = lookup::cached_attributes(fs, inode)?;

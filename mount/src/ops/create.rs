@@ -269,7 +269,7 @@ async fn open_created(
 /// Returns the kind of znode that the flags of an open(2) ask for, if any.
 async fn requested_by_flags(fs: &Filesystem, caller: Caller, flags: i32) -> Option<Suffix> {
     let requested = flags::requested(flags)?;
-    if fs.tree.behavior().no_flags {
+    if fs.tree.options().no_flags {
         return None;
     }
     let is_incidental =

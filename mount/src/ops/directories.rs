@@ -91,7 +91,7 @@ impl Listings {
         // any time.
         let others = self.open.of(directory.number);
         let is_kept = is_reported
-            && !self.tree.behavior().fresh
+            && !self.tree.options().fresh
             && !others.iter().any(|other| self.gives_old_listing(other));
         let validity = match directory.listed {
             _ if !is_kept => ListingValidity::None,
@@ -165,7 +165,7 @@ impl Listings {
                         Err(failure)
                             if has_added
                                 && failure.errno() == Errno::ETIMEDOUT
-                                && self.tree.behavior().hard =>
+                                && self.tree.options().hard =>
                         {
                             return Ok(None);
                         }

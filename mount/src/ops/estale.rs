@@ -272,7 +272,7 @@ impl EstaleCheck<'_> {
         }
 
         let is_held = self.reached(inode) == Some(Reached::Removed);
-        let is_fresh = fs.tree.behavior().fresh;
+        let is_fresh = fs.tree.options().fresh;
         match self.retry.values.get(&inode) {
             // Prefer the last cached content to the value from the retry's lookup, since a program
             // may have seen the newer one.
@@ -334,7 +334,7 @@ impl EstaleCheck<'_> {
         // component during the call. It does not matter for a read in an outage either, since the
         // ESTALE retry could learn nothing new.
         let is_change = matches!(request, Request::Change | Request::SetAttributes);
-        let matters = || !tree.behavior().fresh && (is_change || tree.is_connected());
+        let matters = || !tree.options().fresh && (is_change || tree.is_connected());
         let view = cache.lock();
         if view.inodes().get(inode).is_some_and(|inode| inode.has_lost_its_name()) {
             DentryState::Removed

@@ -102,7 +102,7 @@ impl Filesystem {
     pub(crate) fn load(&self, saved: SavedFilesystem) -> InheritedLocks {
         self.tree.load(saved.tree);
         self.cache.lock().load(saved.view);
-        if self.tree.behavior().fresh {
+        if self.tree.options().fresh {
             // The predecessor may have let the kernel cache dentries.
             self.cache.lock().caches().expire_directories();
         }

@@ -46,7 +46,12 @@ fn mode(mode: u32) -> AttributeChange {
 
 fn filesystem_of(tree: &TestTree, options: &MountOptions) -> Arc<Filesystem> {
     let clock = Arc::new(PausedTimer::default());
-    Arc::new(Filesystem::with_clock(Arc::new(tree.clone()), options, clock))
+    Arc::new(Filesystem::new(
+        Arc::new(tree.clone()),
+        options.clone(),
+        clock,
+        Arc::new(Proc::default()),
+    ))
 }
 
 impl Mount {

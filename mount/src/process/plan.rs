@@ -16,6 +16,7 @@ use znodefs::wire::role;
 
 use super::cli::{Access, Invocation, MountSource};
 use crate::caller::mounts::MountEntry;
+use crate::caller::process::Proc;
 use crate::kernel::system::SystemTimer;
 use crate::ops::Filesystem;
 use crate::options::MountOptions;
@@ -136,8 +137,8 @@ impl MountPlan {
         clock: SystemTimer,
         mount: MountIdentity,
     ) -> Filesystem {
-        let filesystem = Filesystem::with_clock(service, &self.mount_options(), Arc::new(clock));
-        filesystem.configure(self.invocation.options.behavior);
+        let processes = Arc::new(Proc::default());
+        let filesystem = Filesystem::new(service, self.mount_options(), Arc::new(clock), processes);
         filesystem.locks.device.get_or_init(|| mount.device_number());
         filesystem
     }

@@ -30,7 +30,7 @@ use super::{idle, mountpoint, session};
 use crate::caller::mounts::{Automount, MountEntry, mounts_at};
 use crate::caller::{Caller, Capability};
 use crate::fuse::session::{ClientService, EventStream};
-use crate::fuse::{Served, Watching, serve_filesystem};
+use crate::fuse::{Served, Watching, serve};
 use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::system::SystemTimer;
 
@@ -548,17 +548,15 @@ impl KernelSide {
                 watching.helper.arm(identity.device);
             }
             let runtime = tokio::runtime::Handle::current();
-            let options = plan.mount_options();
             let filesystem = plan.filesystem(service, SystemTimer::start(), identity);
-            if options.fence {
+            if filesystem.tree.options().fence {
                 FenceFiles::of(&mountpoint).restore(&filesystem.locks);
                 filesystem.locks.review_all();
             }
 
             let is_early = start == Start::Early;
-            let served =
-                serve_filesystem(filesystem, &options, device, runtime, watching, is_early)
-                    .context("FUSE handshake with the kernel failed")?;
+            let served = serve(filesystem, device, runtime, watching, is_early)
+                .context("FUSE handshake with the kernel failed")?;
             guard.check_access(plan.invocation.options.connect_timeout())?;
             Ok(served)
         };

@@ -18,7 +18,7 @@ use znodefs::wire::{MultiResult, Request, Response};
 use znodefs::{Acl, ErrorCode, OpCode, SessionId, Stat, Zxid};
 use znodefs_mount::harness::{
     AttributeChange, CacheableRequests, Caller, Filesystem, NAME_LENGTH_MAX, Opened, PendingReply,
-    ROOT, RenameKind,
+    Proc, ROOT, RenameKind, SystemTimer,
 };
 use znodefs_mount::{MountOptions, Service};
 
@@ -243,7 +243,8 @@ pub fn run(input: &[u8]) {
     let uid = if flag(2) { 4711 } else { 0 };
     let liar = Arc::new(Liar { answers: Mutex::default(), events: EventHub::new() });
     let service: Arc<dyn Service> = liar.clone();
-    let filesystem = Arc::new(Filesystem::new(service, &options));
+    let (clock, processes) = (Arc::new(SystemTimer::start()), Arc::new(Proc::default()));
+    let filesystem = Arc::new(Filesystem::new(service, options, clock, processes));
     let mut kernel = Kernel {
         requests: CacheableRequests::new(filesystem.clone()),
         filesystem,

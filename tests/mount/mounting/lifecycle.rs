@@ -2,15 +2,11 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use znodefs::client::Client;
-use znodefs_mount::{ClientService, RootEvents, serve};
 use znodefs_tests::reaper::Reaper;
 use znodefs_tests::{
     Backend, Directory, Mount, Server, Shell, WireClient, World, Znoded, binary, free_port,
@@ -216,22 +212,4 @@ fn a_stopping_mount_commits_open_logs_but_no_partial_values() {
     config.write_all(b"half").unwrap();
     assert!(mount.stop(Signal::SIGTERM).success());
     assert_eq!(Mount::of(&server.address(), &[]).sh("cat log config").ok(), "old\nline\nold\n");
-}
-
-#[test]
-fn the_library_serves_a_mount_that_its_caller_has_made() {
-    let (server, place) = (Znoded::start(), crate::Place::new());
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let servers = server.address().parse().unwrap();
-    let client = runtime.block_on(Client::connect(&servers, Default::default())).unwrap();
-    let service = Arc::new(ClientService::new(client, RootEvents::new(""), Arc::default()));
-    let device = std::fs::File::options().read(true).write(true).open("/dev/fuse").unwrap();
-    let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
-    let (kind, flags) = (Some("fuse.znodefs"), nix::mount::MsFlags::empty());
-    nix::mount::mount(Some("tree"), &place.mountpoint, kind, flags, Some(&*options)).unwrap();
-    let handle = runtime.handle().clone();
-    let served = serve(service, Default::default(), device.into(), handle, None).unwrap();
-    place.sh("echo x > $MNT/f && umount --lazy $MNT").ok();
-    wait_until("it has finished", crate::LIMIT, || served.is_finished());
-    assert_eq!(server.mount(&[]).sh("cat f").ok(), "x\n");
 }

@@ -75,7 +75,7 @@ impl Replayer {
         let set = PendingChange { is_changed: true, zxid, after, attempts, ..Default::default() };
         let mut target = self.case(&rename.to, number, set, &reading);
         target.later.replayed = None;
-        let closes = self.tree.behavior().close_after_rename
+        let closes = self.tree.options().close_after_rename
             || target.now.is_some_and(|now| now.is_created_whole(rename.zxid));
 
         let (steps, moved) = self.try_move(kernel, rename, &source, &target, closes).await;

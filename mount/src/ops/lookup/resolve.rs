@@ -197,7 +197,7 @@ fn is_known_absent(fs: &Filesystem, caller: Caller, parent: InodeNo, znode: &str
     let has = |act| fs.recent.has(caller.thread, act, parent, fs.tree.now());
     let creates = has(Act::CreatedIn) || has(Act::CreatedDirectory);
     let mut view = fs.cache.lock();
-    if fs.tree.behavior().fresh && !view.replies().has_all_events() {
+    if fs.tree.options().fresh && !view.replies().has_all_events() {
         return false;
     }
     view.is_absent(znode, Proof::Reply) || creates && view.is_absent(znode, Proof::Events)

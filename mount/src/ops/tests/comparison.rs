@@ -48,7 +48,10 @@ impl Kernel for Recorder {
 
 /// Returns a mount on which programs have listed `/d`.
 pub(super) async fn announcing() -> (Mount, Arc<Filesystem>) {
-    let mount = Mount::new();
+    announcing_on(Mount::new()).await
+}
+
+pub(super) async fn announcing_on(mount: Mount) -> (Mount, Arc<Filesystem>) {
     let (tree, filesystem) = (&mount.tree, mount.filesystem.clone());
     for (path, data) in [("/d", None), ("/d/file", Some("1")), ("/d/other", Some("1"))] {
         tree.create(path, data);
@@ -107,7 +110,12 @@ async fn a_comparison_yields_to_a_slow_server_but_not_to_another_outage() {
     for (is_outage, total_ms) in [(false, 900), (true, 100)] {
         let (tree, clock) = (TestTree::new(), Arc::new(Sleeps::default()));
         let options = MountOptions::default();
-        let filesystem = Filesystem::with_clock(Arc::new(tree.clone()), &options, clock.clone());
+        let filesystem = Filesystem::new(
+            Arc::new(tree.clone()),
+            options,
+            clock.clone(),
+            Arc::new(Proc::default()),
+        );
         let (cache, waiting) = (filesystem.cache.clone(), clock.clone());
         cache.announcer().announced.miss(tree.last_zxid());
         tree.before(OpCode::Exists, move |tree| {

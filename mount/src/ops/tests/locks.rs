@@ -78,7 +78,11 @@ async fn locks_stay_unverified_until_the_servers_have_answered_for_them() {
 
 /// Returns a mount on which this process holds `/d/lock`.
 async fn holding() -> (Mount, Caller) {
-    let (mount, thread) = (Mount::new(), std::process::id());
+    holding_on(Mount::new()).await
+}
+
+async fn holding_on(mount: Mount) -> (Mount, Caller) {
+    let thread = std::process::id();
     mount.tree.create("/d", None);
     let (caller, name) = (Caller { thread, ..ROOT_USER }, format!("lock@pid={thread}"));
     mount.filesystem.mkdir(caller, mount.inode("/d").await, name.as_ref(), 0o755).await.unwrap();
@@ -137,9 +141,8 @@ async fn data_that_has_timed_out_does_not_arrive_after_the_end_of_its_lock() {
 /// being committed, and another process then appends through the same open file.
 #[tokio::test]
 async fn the_removal_of_a_lock_does_not_cancel_a_commit() {
-    let (mount, holder) = holding().await;
+    let (mount, holder) = holding_on(Mount::with(|options| options.hard = true)).await;
     let fs = &mount.filesystem;
-    make_hard(fs);
     mount.tree.create("/log", Some(""));
     let log = mount.open("/log", libc::O_WRONLY | libc::O_APPEND).await.unwrap();
     fs.write_as(holder, log, 0, b"holder,", true).await.unwrap();

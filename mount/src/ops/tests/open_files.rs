@@ -118,9 +118,8 @@ async fn the_call_of_a_killed_process_leaves_no_inode_or_handle() {
 
 #[tokio::test]
 async fn a_listing_continues_after_a_full_buffer_and_with_hard_after_a_timeout() {
-    let mount = Mount::new();
+    let mount = Mount::with(|options| options.hard = true);
     let fs = &mount.filesystem;
-    fs.configure(crate::options::Behavior { hard: true, ..fs.tree.behavior() });
     mount.tree.create("/d", None);
     mount.tree.create("/d/f", Some("x"));
     let (handle, _) = fs.opendir(ROOT_USER, mount.inode("/d").await).await.unwrap();

@@ -5,9 +5,8 @@ use znodefs::client::{Operations, SessionState};
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{EventType, Request};
 
-use super::comparison::{Recorder, announcing, change_elsewhere, miss, next_batch};
+use super::comparison::{Recorder, announcing, announcing_on, change_elsewhere, miss, next_batch};
 use super::*;
-use crate::options::Behavior;
 use crate::tree::Service;
 
 /// A caller in the mount's PID namespace, whose system call cannot be seen.
@@ -134,11 +133,10 @@ async fn an_outage_keeps_the_only_estale_retry_for_a_name_that_is_certainly_old(
 /// Linux makes only one ESTALE retry, which a concurrent removal may need.
 #[tokio::test]
 async fn a_fresh_mount_refuses_no_call_once_the_old_name_has_expired() {
-    let (mount, filesystem) = announcing().await;
+    let (mount, filesystem) = announcing_on(Mount::with(|options| options.fresh = true)).await;
     let parent = mount.inode("/d").await;
     let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
     while filesystem.cache.lock().take_expiring(parent).is_some() {}
-    filesystem.configure(Behavior { fresh: true, ..filesystem.tree.behavior() });
     assert_eq!(ask(&filesystem, UNTRACED, moved, Call::OpenDirectory).await, Ok(()));
 }
 

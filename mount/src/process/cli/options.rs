@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use znodefs::connection::IdentityFiles;
 
-use crate::options::{Behavior, MountOptions};
+use crate::options::MountOptions;
 pub(super) use table::help;
 use table::{Given, known};
 
@@ -47,7 +47,6 @@ pub(crate) struct Options {
     pub no_exec: bool,
     /// The SELinux labels by the names of their options, without quotes.
     pub contexts: BTreeMap<String, String>,
-    pub behavior: Behavior,
     session_timeout: Option<Duration>,
     connect_timeout: Option<Duration>,
     pub identity: IdentityFiles,
@@ -164,7 +163,7 @@ impl Options {
                 result => result?,
             }
         }
-        if self.behavior.fresh && self.mount.stale.is_some() {
+        if self.mount.fresh && self.mount.stale.is_some() {
             let reason = "it excludes stale, which answers reads without a quorum (choose one)";
             return Err(OptionError::Refused { name: "fresh", reason });
         }
@@ -377,7 +376,7 @@ mod tests {
 
     #[test]
     fn fresh_excludes_stale() {
-        assert!(parse("fresh").unwrap().behavior.fresh);
+        assert!(parse("fresh").unwrap().mount.fresh);
         for list in ["fresh,stale=1h", "stale=1h,fresh"] {
             assert!(message(list).contains("it excludes stale"), "{list}");
         }

@@ -214,8 +214,7 @@ impl Attempt<'_> {
         std::mem::forget(client.clone());
         let service = Arc::new(ClientService::new(client.clone(), outside, events.clone()));
         let filesystem = Arc::new(plan.filesystem(service, mount.clock(), identity));
-        let successor =
-            Successor::load(filesystem.clone(), plan.mount_options(), device, helper, mount)?;
+        let successor = Successor::load(filesystem.clone(), device, helper, mount)?;
         let is_early = ticket.session_id() == SessionId(0) && ticket.last_zxid() == Zxid::ZERO;
         successor.served().set_early(is_early);
         let resumed = if is_early {

@@ -53,12 +53,11 @@ impl Process {
         mut options: MountOptions,
         drawn: Vec<&'static str>,
     ) -> Process {
-        let mut settings: Vec<fn(&Filesystem)> = Vec::new();
         for option in &drawn {
             match option.split_once('=').unwrap_or((option, "")) {
-                ("hard", _) => settings.push(harness::make_hard),
-                ("fresh", _) => settings.push(harness::make_fresh),
-                ("noflags", _) => settings.push(harness::ignore_flags),
+                ("hard", _) => options.hard = true,
+                ("fresh", _) => options.fresh = true,
+                ("noflags", _) => options.no_flags = true,
                 ("nocache", _) => options.cache = false,
                 ("cache_size", size) => options.cached_bytes_max = size.parse().expect("a size"),
                 // It only concerns the start.
@@ -66,6 +65,8 @@ impl Process {
                 _ => panic!("unknown option {option}"),
             }
         }
+        options.no_stream = machine.mutation == Some(Mutation::NoStream);
+        options.fresh |= world.settings.is_fresh && machine.mutation != Some(Mutation::NoFresh);
         let surroundings = Arc::new(Surroundings {
             has_ended: Arc::default(),
             client: Client(session.clone()),
@@ -75,14 +76,7 @@ impl Process {
         let service = surroundings.clone();
         let clock = surroundings.clone();
         let processes = machine.processes.clone();
-        let filesystem = Arc::new(Filesystem::with_processes(service, &options, clock, processes));
-        for apply in &settings {
-            apply(&filesystem);
-        }
-        filesystem.set_nostream(machine.mutation == Some(Mutation::NoStream));
-        if world.settings.is_fresh && machine.mutation != Some(Mutation::NoFresh) {
-            znodefs_mount::harness::make_fresh(&filesystem);
-        }
+        let filesystem = Arc::new(Filesystem::new(service, options.clone(), clock, processes));
         harness::set_limits(&filesystem, *world.limits.lock());
         filesystem.attach(surroundings.clone());
         let cacheable =

@@ -118,7 +118,7 @@ const TABLE: &[Row] = &[
             "hard, soft",
             "in an outage, calls wait for a server, or fail after the timeout (soft)",
         ),
-        set: |to, given| put(&mut to.behavior.hard, given.name == "hard"),
+        set: |to, given| put(&mut to.mount.hard, given.name == "hard"),
     },
     Row {
         names: "metrics=127.0.0.1:7001",
@@ -151,7 +151,7 @@ const TABLE: &[Row] = &[
     Row {
         names: "nostream",
         help: ("nostream", "commit appends and locked files at close, not within a second"),
-        set: |to, _| put(&mut to.behavior.no_stream, true),
+        set: |to, _| put(&mut to.mount.no_stream, true),
     },
     Row {
         names: "close_after_rename",
@@ -159,7 +159,7 @@ const TABLE: &[Row] = &[
             "close_after_rename",
             "report a file that another host renames as written and closed too",
         ),
-        set: |to, _| put(&mut to.behavior.close_after_rename, true),
+        set: |to, _| put(&mut to.mount.close_after_rename, true),
     },
     Row {
         names: "nofence",
@@ -169,7 +169,7 @@ const TABLE: &[Row] = &[
     Row {
         names: "noflags",
         help: ("noflags", "O_NOATIME, O_NONBLOCK and O_ASYNC create no special znodes"),
-        set: |to, _| put(&mut to.behavior.no_flags, true),
+        set: |to, _| put(&mut to.mount.no_flags, true),
     },
     Row {
         names: "nometadata",
@@ -192,7 +192,7 @@ const TABLE: &[Row] = &[
     Row {
         names: "fresh",
         help: ("fresh", "each open, stat and listing sees every change acknowledged before it"),
-        set: |to, _| put(&mut to.behavior.fresh, true),
+        set: |to, _| put(&mut to.mount.fresh, true),
     },
     Row {
         names: "stale=1h",
@@ -226,7 +226,7 @@ const TABLE: &[Row] = &[
             "cache_names=NUMBER",
             "how many names to keep that no program holds open or watches (131072)",
         ),
-        set: |to, given| put(&mut to.behavior.budget.names, number_of_names(given.value)?),
+        set: |to, given| put(&mut to.mount.budget.names, number_of_names(given.value)?),
     },
     Row {
         names: "cache_time=10m",
@@ -234,7 +234,7 @@ const TABLE: &[Row] = &[
             "cache_time=TIME",
             "forget what is unused for this long, at the latest after twice that (4m)",
         ),
-        set: |to, given| put(&mut to.behavior.budget.time, long_time(given.value)?),
+        set: |to, given| put(&mut to.mount.budget.time, long_time(given.value)?),
     },
     Row {
         names: "noexec",
