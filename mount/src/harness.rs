@@ -2,7 +2,6 @@
 //! their own clock and session. Built only with the feature `harness`.
 
 mod requests;
-mod steps;
 
 use std::ffi::OsStr;
 use std::task::{Context, Poll, Waker};
@@ -29,7 +28,6 @@ pub use crate::ops::{Filesystem, directories::ListingValidity};
 pub use crate::ops::{files::Opened, lookup::LookupReply, rename::RenameKind};
 pub use crate::tree::PendingReply;
 pub use requests::CacheableRequests;
-pub use steps::{ReadNow, WrittenNow};
 
 /// Replaying remote changes.
 pub mod replayer {

@@ -54,7 +54,7 @@ const FORGOTTEN_MAX: Limit = Limit::new(65_536, 1);
 
 /// An input of [`KernelView::step`], in the order in which the session sends and receives.
 #[derive(Clone, Copy, Debug)]
-pub enum ViewInput<'a> {
+pub(crate) enum ViewInput<'a> {
     /// A request was sent. Comes before its reply.
     Submitted { request_id: u64, request: &'a Request<'a> },
     /// A request was answered, or its reply was lost. `zxid` is that of a successful write.

@@ -23,7 +23,7 @@ pub(crate) type OpenFiles = Handles<FileHandle>;
 
 /// An open file of a znode.
 #[derive(Serialize, Deserialize)]
-pub struct FileHandle {
+pub(crate) struct FileHandle {
     pub inode: InodeNo,
     pub(crate) opening: Opening,
     pub(super) state: Mutex<OpenFile, order::FileState>,

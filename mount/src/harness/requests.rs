@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::{
     AttributeChange, Caller, DirectoryEntry, Filesystem, ListingValidity, LockKey, LockRequest,
-    LookupOutcome, LookupReply, Name, Opened, ROOT, RenameKind, Result, Signals, now, take_over,
+    LookupOutcome, LookupReply, Name, Opened, ROOT, RenameKind, Result, Signals, now,
 };
 use crate::fuse::call::{Answer, Call, Space};
 use crate::fuse::interruption::NoSignals;
@@ -48,7 +48,7 @@ fn router(signals: Arc<dyn Signals>) -> Router {
 
 /// FUSE requests as methods, whose results include how long the kernel may cache them.
 pub struct CacheableRequests {
-    pub(super) filesystem: Arc<Filesystem>,
+    filesystem: Arc<Filesystem>,
     router: Arc<Router>,
 }
 
@@ -197,6 +197,8 @@ impl Filesystem {
         { found(self.call(caller, parent, Call::Lookup(name.into())).await) }
     pub async fn access(&self, caller: Caller, inode: InodeNo, wanted: u16) -> Result<()>
         { self.call(caller, inode, Call::Access(wanted)).await.map(drop) }
+    pub async fn getattr(&self, inode: InodeNo) -> Result<FileAttr>
+        { Ok(expect!(Attributes, self.call(ANONYMOUS, inode, Call::GetAttributes(None)).await)?.0) }
     pub async fn readlink(&self, inode: InodeNo) -> Result<Bytes>
         { expect!(Data, self.call(ANONYMOUS, inode, Call::ReadLink).await) }
     pub async fn setattr(&self, caller: Caller, inode: InodeNo, handle: Option<HandleNo>, change: AttributeChange) -> Result<FileAttr>
@@ -227,18 +229,12 @@ impl Filesystem {
         { expect!(Opened, self.call(caller, inode, Call::Open(flags)).await) }
     pub async fn write_as(&self, caller: Caller, handle: HandleNo, offset: u64, bytes: &[u8], append: bool) -> Result<()>
         { self.call(caller, inode_of(self, handle), Call::Write { handle, offset, data: bytes.into(), append }).await.map(drop) }
-    pub async fn flush(&self, caller: Caller, key: LockKey, handle: HandleNo) -> Result<()>
-        { self.call(caller, key.inode, Call::Flush(key, handle)).await.map(drop) }
     pub async fn fsync(&self, handle: HandleNo) -> Result<()>
         { self.call(ANONYMOUS, inode_of(self, handle), Call::Fsync(handle)).await.map(drop) }
-    pub async fn lock(&self, caller: Caller, request: LockRequest) -> Result<()>
-        { take_over::lock(self, caller, 0, request).await }
     pub async fn unlock(&self, caller: Caller, key: LockKey, handle: HandleNo, range: Range) -> Result<()>
         { self.call(caller, key.inode, Call::Unlock(key, handle, range)).await.map(drop) }
     pub async fn obstacle(&self, request: LockRequest) -> Result<Option<Obstacle>>
         { expect!(Obstacle, self.call(ANONYMOUS, request.key.inode, Call::TestLock(request)).await) }
-    pub fn known_xattr(&self, inode: InodeNo, name: &OsStr) -> Option<Result<Vec<u8>>>
-        { now(self.getxattr(ANONYMOUS, inode, name)) }
     pub async fn getxattr(&self, caller: Caller, inode: InodeNo, name: &OsStr) -> Result<Vec<u8>>
         { expect!(Data, self.call(caller, inode, Call::GetXattr(name.into())).await).map(Vec::from) }
     pub fn listxattr(&self, inode: InodeNo) -> Vec<u8>

@@ -3,7 +3,6 @@
 mod appends;
 mod comparison;
 mod handed_over;
-mod harness;
 mod lifetimes;
 mod locks;
 mod lookups;
@@ -19,9 +18,11 @@ mod renames;
 mod unmarked;
 
 use std::ffi::OsStr;
+use std::pin::pin;
 use std::sync::Arc;
 
 use fuser::{Errno, FileAttr, FileType, TimeOrNow};
+use futures_util::FutureExt;
 use znodefs::client::Error;
 use znodefs::{Acl, CreateMode, OpCode, SessionId};
 
@@ -178,20 +179,15 @@ impl Mount {
     async fn list(&self, path: &str) -> Vec<(String, FileType)> {
         let inode = self.inode(path).await;
         let (handle, _) = self.filesystem.opendir(ROOT_USER, inode).await.unwrap();
+        let requests = CacheableRequests::new(self.filesystem.clone());
         let mut entries = Vec::new();
         let mut offset = 0;
         loop {
-            let (before, start) = (entries.len(), offset);
-            let add = |entry: &DirectoryEntry| {
-                entries.push((entry.name.clone(), entry.kind));
-                offset = entry.next_offset;
-                // The kernel's buffer only has space for a few entries.
-                entries.len() - before >= 3
-            };
-            self.filesystem.readdir(handle, start, add).await.unwrap();
-            if entries.len() == before {
-                break;
-            }
+            // The kernel's buffer only has space for a few entries.
+            let (part, _) = requests.readdir(ROOT_USER, handle, offset, 3).await.unwrap();
+            let Some(last) = part.last() else { break };
+            offset = last.next_offset;
+            entries.extend(part.into_iter().map(|entry| (entry.name, entry.kind)));
         }
         self.filesystem.releasedir(handle);
         entries.retain(|(name, _)| !name.starts_with('.') && name != "zookeeper");
@@ -238,12 +234,9 @@ async fn a_listing_agrees_with_lookups_on_inode_numbers() {
     mount.tree.create("/d/f", Some("x"));
     let directory = mount.inode("/d").await;
     let (handle, _) = mount.filesystem.opendir(ROOT_USER, directory).await.unwrap();
-    let mut numbers = Vec::new();
-    let add = |entry: &DirectoryEntry| {
-        numbers.push((entry.name.clone(), entry.inode));
-        false
-    };
-    mount.filesystem.readdir(handle, 0, add).await.unwrap();
+    let requests = CacheableRequests::new(mount.filesystem.clone());
+    let (entries, _) = requests.readdir(ROOT_USER, handle, 0, 9).await.unwrap();
+    let numbers: Vec<_> = entries.into_iter().map(|entry| (entry.name, entry.inode)).collect();
     let file = mount.inode("/d/f").await;
     let expected = [(".", directory), ("..", ROOT), ("f", file)];
     assert_eq!(numbers, expected.map(|(name, number)| (name.to_string(), number)));
@@ -351,15 +344,21 @@ async fn the_next_open_sees_the_truncation_of_a_closed_file() {
     let mount = Mount::new();
     mount.tree.create("/f", Some("old"));
     let handle = mount.open("/f", libc::O_WRONLY | libc::O_TRUNC).await.unwrap();
-    assert!(mount.filesystem.flush_now(ROOT_USER, handle).is_none());
-    let commit = mount.filesystem.finish_close(mount.filesystem.close(handle).unwrap());
-    let reader = async {
+    let requests = CacheableRequests::new(mount.filesystem.clone());
+    requests.flush(ROOT_USER, handle, 0).await.unwrap();
+    let file = mount.filesystem.files.get(handle).unwrap();
+    let committing = file.committing.lock().await;
+    requests.release(handle).await;
+    assert_eq!(mount.tree.data("/f").as_deref(), Some("old"));
+
+    // The reader's open starts first, and waits for the commit of the closed file.
+    let mut reader = pin!(async {
         let handle = mount.open("/f", libc::O_RDONLY).await.unwrap();
         mount.read(handle, 0).await
-    };
-    // The reader's open starts first, and waits for the commit of the closed file.
-    let (text, ()) = tokio::join!(reader, commit);
-    assert_eq!(text, "");
+    });
+    assert_eq!(reader.as_mut().now_or_never(), None);
+    drop(committing);
+    assert_eq!(reader.await, "");
 }
 
 #[tokio::test]

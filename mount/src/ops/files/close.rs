@@ -70,7 +70,7 @@ pub(crate) async fn release_contenders(
 }
 
 /// The work that remains after the last descriptor of a file was closed.
-pub struct Closing {
+pub(crate) struct Closing {
     file: Arc<FileHandle>,
     /// The locks that end with the handle. For `NAME@fd`, they include the file's own znode.
     ended: Vec<Lock>,

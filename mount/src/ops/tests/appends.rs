@@ -41,9 +41,11 @@ async fn close_waits_for_a_commit_that_another_process_has_started() {
     let handle = mount.open("/log", libc::O_WRONLY | libc::O_APPEND).await.unwrap();
     let file = mount.filesystem.files.get(handle).unwrap();
     let committing = file.committing.lock().await;
-    assert!(mount.filesystem.flush_now(ROOT_USER, handle).is_some());
+    let requests = CacheableRequests::new(mount.filesystem.clone());
+    let mut close = pin!(requests.flush(ROOT_USER, handle, 0));
+    assert_eq!(close.as_mut().now_or_never(), None);
     drop(committing);
-    assert!(mount.filesystem.flush_now(ROOT_USER, handle).is_none());
+    assert_eq!(close.await, Ok(()));
 }
 
 #[tokio::test]

@@ -196,7 +196,7 @@ pub(super) fn change_elsewhere(
     let zxid = mount.tree.last_zxid();
     let (path, state) = (znode.into(), KeeperState::SYNC_CONNECTED);
     let event = WatchedEvent { event_type, state, path, zxid: Some(zxid) };
-    filesystem.step(ViewInput::Reported { event: &event, answered: zxid });
+    filesystem.cache.lock().step(ViewInput::Reported { event: &event, answered: zxid });
 }
 
 pub(super) fn next_batch(filesystem: &Filesystem) -> Option<ReplayBatch> {
@@ -248,10 +248,13 @@ async fn a_directory_is_not_opened_between_its_removal_and_the_end_of_rmdir() {
     let (path, request_id) = ("/d/directory", 1);
     let inode = mount.inode(path).await;
     let request = &znodefs::wire::Request::Delete { path, version: -1 };
-    filesystem.step(ViewInput::Submitted { request_id, request });
+    filesystem.cache.lock().step(ViewInput::Submitted { request_id, request });
     mount.tree.delete(path);
     change_elsewhere(&mount, &filesystem, path, EventType::NodeDeleted);
-    filesystem.step(ViewInput::Answered { request_id, zxid: Some(mount.tree.last_zxid()) });
+    filesystem
+        .cache
+        .lock()
+        .step(ViewInput::Answered { request_id, zxid: Some(mount.tree.last_zxid()) });
     assert_eq!(filesystem.opendir(ROOT_USER, inode).await.map(drop), Err(Errno::ESTALE));
 }
 

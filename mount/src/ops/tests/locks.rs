@@ -222,3 +222,19 @@ async fn a_miss_that_only_the_kernel_sees_is_not_a_cleanup() {
         assert_eq!(fs.mkdir(holder, area, inner.as_ref(), 0o755).await.map(drop), expected);
     }
 }
+
+#[tokio::test]
+async fn a_lock_is_an_obstacle_until_its_unlock_or_close() {
+    let mount = Mount::new();
+    let fs = &mount.filesystem;
+    let (holder, handle) = open(&mount).await;
+    let (range, mode) = ((0, 9), LockMode::Exclusive);
+    let key = LockKey { owner: holder.owner + 1, ..holder };
+    let other = LockRequest { key, handle, range, mode, process: 0, waiting: None };
+    for end in [Call::Unlock(holder, handle, range), Call::Flush(holder, handle)] {
+        lock(&mount, (holder, handle), mode).await.unwrap();
+        assert!(fs.obstacle(other).await.unwrap().is_some());
+        mount.call(holder.inode, end).await.unwrap();
+        assert!(fs.obstacle(other).await.unwrap().is_none());
+    }
+}

@@ -22,7 +22,7 @@ async fn a_lookup_answers_a_getattr_only_while_events_show_no_change() {
     let mount = Mount::new();
     mount.tree.create("/a", Some("1"));
     let inode = mount.inode("/a").await;
-    let asked = mount.filesystem.asking();
+    let asked = mount.filesystem.cache.moment();
     let mut view = mount.filesystem.cache.lock();
     assert!(!view.is_unchanged(asked, inode), "the mount gets no events");
     view.start_announcing();

@@ -142,7 +142,7 @@ async fn a_file_is_read_written_and_committed_while_its_directory_is_renamed() {
 #[tokio::test]
 async fn posix_acls_and_selinux_labels_are_reported_as_unsupported() {
     let mount = Mount::new();
-    let get = |name: &str| mount.filesystem.known_xattr(ROOT, name.as_ref());
+    let get = |name: &str| mount.filesystem.getxattr(ROOT_USER, ROOT, name.as_ref()).now_or_never();
     assert_eq!(get("system.posix_acl_access"), Some(Err(Errno::ENOTSUP)));
     assert_eq!(get("security.selinux"), Some(Err(Errno::ENOTSUP)));
     assert_eq!(get("security.capability"), Some(Err(Errno::ENODATA)));

@@ -108,12 +108,13 @@ async fn the_call_of_a_killed_process_leaves_no_inode_or_handle() {
     for call in [Call::Mkdir("d".into(), 0o755), create] {
         crate::fuse::route::undo(fs, Ok(mount.call(ROOT, call).await.unwrap())).await;
     }
-    fs.settle().await;
+    fs.barriers.settle(None).await;
     assert_eq!((fs.cache.inodes().len(), fs.files.all().len()), (1, 0));
     assert_eq!(mount.names("/").await, ["d"]);
     let opened = fs.opendir(ROOT_USER, ROOT).await.unwrap();
     crate::fuse::route::undo(fs, Ok(Answer::OpenedDirectory(opened))).await;
-    assert_eq!(fs.readdir(opened.0, 0, |_| false).await, Err(Errno::EBADF));
+    let requests = CacheableRequests::new(fs.clone());
+    assert_eq!(requests.readdir(ROOT_USER, opened.0, 0, 9).await, Err(Errno::EBADF));
 }
 
 #[tokio::test]
@@ -124,14 +125,11 @@ async fn a_listing_continues_after_a_full_buffer_and_with_hard_after_a_timeout()
     mount.tree.create("/d/f", Some("x"));
     let (handle, _) = fs.opendir(ROOT_USER, mount.inode("/d").await).await.unwrap();
     mount.tree.time_out(OpCode::GetAcl);
+    let requests = CacheableRequests::new(fs.clone());
     for (offset, expected) in (0..).zip([".", "..", "f"]) {
-        let mut names = Vec::new();
-        let add = |entry: &DirectoryEntry| {
-            names.push(entry.name.clone());
-            offset == 0
-        };
-        fs.readdir(handle, offset, add).await.unwrap();
-        assert_eq!(names, [expected]);
+        let room = if offset == 0 { 1 } else { 9 };
+        let (entries, _) = requests.readdir(ROOT_USER, handle, offset, room).await.unwrap();
+        assert_eq!(entries.iter().map(|entry| &entry.name).collect::<Vec<_>>(), [expected]);
     }
 }
 

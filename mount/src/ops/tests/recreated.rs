@@ -22,7 +22,11 @@ fn removed(kernel: Recorder) -> Vec<String> {
 fn report(mount: &Mount, znode: &str, event_type: EventType) {
     let state = KeeperState::SYNC_CONNECTED;
     let event = WatchedEvent { event_type, state, path: znode.into(), zxid: None };
-    mount.filesystem.step(ViewInput::Reported { event: &event, answered: mount.tree.last_zxid() });
+    mount
+        .filesystem
+        .cache
+        .lock()
+        .step(ViewInput::Reported { event: &event, answered: mount.tree.last_zxid() });
 }
 
 /// Queues a change of `/d/other`, whose replay delays those after it.

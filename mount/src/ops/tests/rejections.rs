@@ -145,3 +145,14 @@ async fn a_failure_of_the_client_has_its_errno() {
         assert_eq!(mount.call(ROOT, Call::FsyncDirectory).await.err(), Some(errno));
     }
 }
+
+#[tokio::test]
+async fn calls_that_linux_answers_itself_have_its_results() {
+    let mount = Mount::new();
+    mount.tree.create("/f", Some("x"));
+    mount.rename("/f", "/f").await.unwrap();
+    assert_eq!(mount.mkdir("/@status").await, Err(Errno::EEXIST));
+    let long = format!("/{}", "x".repeat(NAME_LENGTH_MAX + 1));
+    assert_eq!(mount.mkdir(&long).await, Err(Errno::ENAMETOOLONG));
+    assert_eq!(mount.names("/").await, ["f"]);
+}
