@@ -50,7 +50,8 @@ install_needs() {
     need '^mounting::(fstab|units)::' systemd
     need '^(chaos|ensemble::faults::(full_links|known_failures|reachability|steadiness)|mounting::embedded|production::(operators::warnings|setup))::' iproute2
     need '^(chaos|ensemble::faults::frozen_disk|mirror::disks|mounting::(seal|units))::' e2fsprogs
-    need '^(host_faults::machine|production::setup)::' faketime
+    need '^(host_faults::machine|production::setup|upgrade::stored)::' faketime
+    need '^upgrade::stored::' iproute2 xz-utils
     need '^(distribution::container|ensemble::(roles|tls)|production::setup)::' openssl
     need '^production::(commands|fleet|rules)::' curl
     need '^distribution::manual::' groff-base
@@ -81,5 +82,5 @@ install_needs() {
     if any '::fsx::'; then cargo_tool fsx 0.3.2; fi
     if any '^chaos::'; then build_for_tests --example znoded_with_mutation; fi
     if any '^(coordination::library|production::examples)::'; then build_for_tests --example={barrier,lock,queue,service,watch}; fi
-    if any 'last_release|upgrade_(and|keeps)|in_an_upgrade|a_rollback|warm_again'; then find_last_release; fi
+    if any 'last_release|upgrade_(and|keeps)|in_an_upgrade|a_rollback|warm_again'; then find_last_release dev; fi
 }

@@ -158,6 +158,8 @@ fn directories() -> Vec<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    mod samples;
+
     use super::*;
     use crate::locks::registry::Registry;
 

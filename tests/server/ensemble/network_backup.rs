@@ -14,8 +14,7 @@ use znodefs::client::{Client, ClientOptions, Operations};
 use znodefs::{CreateMode, Permissions};
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::{
-    Directory, Ensemble, LastRelease, Process, Ran, Shell, WireClient, Znoded, binary, free_port,
-    wait_until,
+    Directory, Ensemble, Process, Ran, Shell, WireClient, Znoded, binary, free_port, wait_until,
 };
 
 use crate::load::{Load, ROOT, client_of, create, names_at};
@@ -340,37 +339,5 @@ fn backups_can_be_disabled_or_limited_in_their_rate() {
             back_up(port, &directory.join("allowed"), &SUPER).ok();
         }
         back_up(port, &directory.join("rejected"), &SUPER).fails(key);
-    }
-}
-
-#[test]
-#[ignore = "only releases before 0.7 store such quotas: scripts/test-upgrade runs it"]
-fn malformed_quotas_of_the_last_release_open_and_can_be_restored() {
-    let Some(release) = LastRelease::find() else { return };
-    let mut source = Ensemble::configure(1, 0, "enforceQuota=true\n");
-    source.set_program(release.binary("znoded"), Vec::new());
-    source.start_all();
-    let mut client = WireClient::connect(&source.address(1));
-    let limits = "/zookeeper/quota/a/zookeeper_limits";
-    for path in ["/a", "/zookeeper/quota/a", "/zookeeper/quota/a/zookeeper_stats"] {
-        client.create(path, None);
-    }
-    let malformed = b"countHardLimit=1,byteHardLimit=1k";
-    client.create(limits, Some(malformed));
-    client.create("/zookeeper/quota/zookeeper_limits", Some(b"count=1"));
-    drop(client);
-    source.stop(1);
-    source.set_program(binary("znoded"), Vec::new());
-    source.start_all();
-    let directory = Directory::new();
-    let file = directory.join("backup");
-    znoded(&["backup", &source.data_directory(1).to_string_lossy(), &file.to_string_lossy()]).ok();
-    let target = Ensemble::start_with(1, 0, &format!("enforceQuota=true\n{SUPER_DIGEST}"));
-    let said = restore(&file, &target, &SUPER).ok();
-    assert!(said.contains(&format!("{limits}: malformed quota")), "{said}");
-    for ensemble in [source, target] {
-        let mut client = WireClient::connect(&ensemble.address(1));
-        let created = client.create_with("/a/b", None, CreateMode::Persistent);
-        assert_eq!(created, Err(znodefs::ErrorCode::QuotaExceeded));
     }
 }

@@ -1,5 +1,8 @@
-//! This version on data that earlier releases wrote. `data/make` tells how it was made, and
-//! `scripts/test-upgrade` runs `rolling.rs`, which needs the programs of those releases.
+//! This version on data that earlier releases wrote. `stored.rs` opens a sample of each release.
+//! The tests here open two further archives of 0.1.0, with ephemeral znodes and restored members.
+//! `scripts/test-upgrade` runs `rolling.rs`.
+
+mod stored;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -35,10 +38,14 @@ fn run(server: &str, command: &mut Command) -> Ran {
     Shell::new(&programs).variable("PATH", path).variable("ZNODE_SERVERS", server).run(command)
 }
 
+/// Returns the znodes that the two archives have.
+fn show(server: &str) -> String {
+    run(server, Command::new(data("show")).args(["/first", "/second", "/zookeeper/quota"])).ok()
+}
+
 /// Checks that the servers show the recorded tree, and continue its history across a crash.
 fn assert_continues(servers: &str, recorded: &Path, mut restart: impl FnMut()) {
-    let shown = run(servers, &mut Command::new(data("show"))).ok();
-    assert_eq!(shown, std::fs::read_to_string(recorded).expect("a file of the archive"));
+    assert_eq!(show(servers), std::fs::read_to_string(recorded).expect("a file of the archive"));
     let verify = ["--auth", "digest:super:secret", "ensemble", "verify"];
     run(servers, Command::new("znode").args(verify)).ok();
     let first = servers.split(',').next().unwrap_or(servers);
@@ -120,7 +127,7 @@ fn a_backup_of_the_second_release_gives_the_tree_that_this_release_restored_from
     run("", restore.arg("restore").arg(old.join("backup")).arg(server.data_directory())).ok();
     server.start_again();
     let [earlier, ours] = [ensemble.address(1), server.address()].map(|server| {
-        let shown = run(&server, &mut Command::new(data("show"))).ok();
+        let shown = show(&server);
         // Their ephemeral children have ended with other zxids.
         let is_parent = |line: &&str| line.contains("\"/first\"") || line.contains("\"/second\"");
         shown.lines().filter(|line| !is_parent(line)).collect::<Vec<_>>().join("\n")
