@@ -42,7 +42,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
-          # Earlier releases are built from the history.
+          # The last release is built from the history.
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD" && mkdir -p target
@@ -64,5 +64,4 @@ jobs:
             target/tmpfs
             target/fuzz/*.log
             target/kernels/*.log
-            target/releases/*/tests.log
             target/tools/sets/*.log

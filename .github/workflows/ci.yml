@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [short, rest, tools, api, upgrade]
+        part: [short, rest, tools, guide, upgrade]
     runs-on: ubuntu-24.04
     # The tests mount, and create network namespaces.
     container:
@@ -27,7 +27,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
-          # Earlier releases are built from the history.
+          # The last release is built from the history.
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt && mkdir -p target

@@ -1,9 +1,11 @@
 # shellcheck shell=bash
-# Sourced after install.sh. Builds earlier releases from the git history, into target/releases.
+# Sourced after install.sh. Builds the last release from the git history, into target/releases.
 
-# The commits of all releases, oldest first: 0.1.0 (two of them), 0.2.0, 0.3.0, 0.4.0, 0.5.0, 0.6.0, 0.7.0, 0.8.0, 0.9.0, 0.10.0 and 0.11.0.
-releases=(7fa2ee2 daf1925 ea76859 2826e7d7 a96b2cdf 83bcd511 564da6e1 e160baef adf13ffa 339d0e78 3b74ec13 b8c3102c)
-last_release=${releases[-1]}
+# The commit of 0.11.0.
+last_release=b8c3102c
+# Empty if this version takes the mounts of the last release over. With `yes`, the tests expect its refusal, and restart them.
+# shellcheck disable=SC2034 # those tests read it
+mounts_restart=yes
 
 # has_commit COMMIT
 has_commit() { git cat-file -e "$1^{commit}" 2>/dev/null; }
@@ -43,10 +45,10 @@ build_release() {
     rm -r "$directory/sources"
 }
 
-# Exports ZNODEFS_TEST_LAST_RELEASE, the directory with the last release's programs, unless the history lacks it.
+# find_last_release PROFILE: exports ZNODEFS_TEST_LAST_RELEASE, the directory with its programs, unless the history lacks it.
 find_last_release() {
     if [ -z "${ZNODEFS_TEST_LAST_RELEASE:-}" ] && has_commit "$last_release"; then
-        build_release "$last_release" dev znode znoded znode-mount
+        build_release "$last_release" "$1" znode znoded znode-mount
         export ZNODEFS_TEST_LAST_RELEASE=$release_programs
     fi
 }

@@ -46,7 +46,7 @@ impl LastRelease {
         Some(LastRelease { directory: source_directory().join(directory) })
     }
 
-    /// Returns its major and minor version. `scripts/test-upgrade` also passes an earlier release.
+    /// Returns its major and minor version.
     pub fn version(&self) -> [u32; 2] {
         let printed = std::process::Command::new(self.binary("znoded")).arg("--version").output();
         let printed = String::from_utf8(printed.expect("a program").stdout).expect("text");
@@ -66,19 +66,37 @@ impl LastRelease {
     }
 }
 
-/// Returns the path of an example of this package, which is built only for tests.
+/// Returns the path of an example, which is built only for tests. `examples` in the directory of
+/// [`read_page`] takes precedence.
 ///
 /// # Panics
 ///
 /// If it was not built.
 pub fn example(name: &str) -> PathBuf {
-    let path = build_directory().join("examples").join(name);
+    let path = other_guide(&format!("examples/{name}"))
+        .unwrap_or_else(|| build_directory().join("examples").join(name));
     assert!(
         path.exists(),
         "{} is missing: run `cargo build --package znodefs-tests --examples` first, or scripts/test",
         path.display()
     );
     path
+}
+
+/// Returns the text of a page with examples. Those in `ZNODEFS_TEST_PAGES` take precedence, which
+/// `scripts/test-guide` sets to the last release.
+///
+/// # Panics
+///
+/// If it is missing.
+pub fn read_page(page: &str) -> String {
+    let path = other_guide(page).unwrap_or_else(|| source_directory().join(page));
+    std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+fn other_guide(file: &str) -> Option<PathBuf> {
+    let directory = PathBuf::from(std::env::var_os("ZNODEFS_TEST_PAGES")?);
+    Some(directory.join(file)).filter(|path| path.exists())
 }
 
 /// Returns `target/debug`, or the directory in which this test executable was built.

@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use znodefs_tests::binaries::source_directory;
+use znodefs_tests::binaries::read_page;
 use znodefs_tests::process::die_with_this_thread;
 use znodefs_tests::process::finished_lines;
 use znodefs_tests::{Production, Shell, wait_for, wait_until};
@@ -139,13 +139,9 @@ fn follow_in(directory: &Path, shells: &[Shell], steps: &[Step]) {
     assert_eq!(waiting, None);
 }
 
-fn read(page: &str) -> String {
-    std::fs::read_to_string(source_directory().join(page)).unwrap()
-}
-
 #[test]
 fn the_tour_works_as_printed() {
-    let page = read("docs/tour.md");
+    let page = read_page("docs/tour.md");
     let place = Place::new();
     let demo = place.start();
     let mut start = format!("$ znode demo\n{}", demo.log_text());
@@ -174,7 +170,7 @@ fn follow_on_a_new_demo(steps: &[Step]) {
 
 #[test]
 fn the_recording_shows_a_watcher_and_a_lock_as_they_work() {
-    let page = read("scripts/pictures/demo.md");
+    let page = read_page("scripts/pictures/demo.md");
     let steps = steps(&page);
     assert_eq!(steps.iter().filter(|step| step.command.ends_with("# waits")).count(), 2);
     follow_on_a_new_demo(&steps);
@@ -182,7 +178,7 @@ fn the_recording_shows_a_watcher_and_a_lock_as_they_work() {
 
 #[test]
 fn the_readme_shows_a_write_after_a_replica_was_killed() {
-    let page = read("README.md");
+    let page = read_page("README.md");
     let steps = steps(&page);
     assert!(steps.iter().any(|step| step.command.starts_with("kill -9")));
     follow_on_a_new_demo(&steps);
@@ -208,7 +204,7 @@ fn the_tour_works_in_production() {
     for host in &hosts[1..] {
         symlink(&demo, host.home().join("znodefs-demo")).unwrap();
     }
-    let page = read("docs/tour.md");
+    let page = read_page("docs/tour.md");
     let mut steps = steps(&page);
     // A service user can neither kill a replica nor read its files.
     steps.insert(0, Step { terminal: 2, command: steps[0].command, printed: Vec::new() });

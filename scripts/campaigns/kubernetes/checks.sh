@@ -18,7 +18,8 @@ refused() {
 # block TEXT: prints the guide's first code block that contains a text.
 block() { awk -v text="$1" 'BEGIN { RS = "```[a-z]*\n" } NR % 2 == 0 && index($0, text) { printf "%s", $0; exit }' docs/containers.md; }
 
-as_printed() { on hub env --chdir "$state/source" bash -ec "$(block "$1")" >"$state/last" 2>&1 || fail "$(cat "$state/last")"; }
+# as_printed TEXT [DIRECTORY]
+as_printed() { on hub env --chdir "${2:-$state/source}" bash -ec "$(block "$1")" >"$state/last" 2>&1 || fail "$(cat "$state/last")"; }
 
 # The cluster has no provisioner.
 create_volumes() {
@@ -141,10 +142,58 @@ check_closed() {
     same 'the read-only volume' "$(in_pod reader "cat $tree/app/conf")" 'mounts and replicas are rolled out'
 
     lose_the_leader
+    delete_closed
+}
+
+delete_closed() {
     kubectl delete pods --selector app=test >/dev/null
     kubectl delete --filename docs/kubernetes/closed-ensemble.yaml --filename docs/kubernetes/closed-mount.yaml \
         --cascade=foreground >/dev/null
+    kubectl delete secrets znodefs-replicas znodefs-nodes >/dev/null
     kubectl delete persistentvolumeclaims --all >/dev/null
+}
+
+mount_images() { kubectl get pods --selector app=znodefs-mount --output 'jsonpath={.items[*].spec.containers[*].image}'; }
+has_only_new_mounts() { [ "$(mount_images)" = "$image $image $image" ]; }
+is_take_over_refused() { kubectl logs --selector app=znodefs-mount --tail 5 | grep 'restart the mount'; }
+
+# For a version that cannot take the mounts of the last release over.
+restart_mounts() {
+    local node
+    soon 120 is_take_over_refused
+    users_noticed_nothing 'the take-over is refused' 2 1 3
+    as_printed 'kubectl delete pods'
+    soon 60 has_only_new_mounts
+    for node in 1 2 3; do
+        same "the tree in the pod of node $node" "$(in_pod user$node "cat $tree/app/conf")" 'the take-over is refused'
+        soon 30 on $node flock -n $tree/app/lock$node true
+    done
+    passed "the guide's step restarts all mounts, and the pods see them"
+    kubectl delete pods --selector app=test >/dev/null
+    start_users
+    kubectl rollout restart daemonset/znodefs-mount >/dev/null
+}
+
+check_upgrade() {
+    local sessions=()
+    extract_release "$last_release" "$state/old"
+    build_image "$state/old" "$ZNODEFS_TEST_LAST_RELEASE" >>"$state/images.log"
+    create_volumes upgrade
+    as_printed 'znode ensemble init prod' "$state/old"
+    rolled_out statefulset/znodefs daemonset/znodefs-mount
+    [[ $(mount_images) != *"$image"* ]] || fail "the last release has the same image as this version: $image"
+    start_users
+
+    kubectl apply --filename docs/kubernetes/closed-ensemble.yaml >/dev/null
+    rolled_out statefulset/znodefs
+    users_noticed_nothing 'the replicas are upgraded' 1 2 3
+    kubectl apply --filename docs/kubernetes/closed-mount.yaml >/dev/null
+    if [ -n "$mounts_restart" ]; then restart_mounts; fi
+    rolled_out daemonset/znodefs-mount
+    soon 60 has_only_new_mounts
+    nothing_has_crashed
+    users_noticed_nothing 'the mounts are taken over' 3 1 2
+    delete_closed
 }
 
 # With 24 more mounts on the other nodes, so that some are clients of the leader.

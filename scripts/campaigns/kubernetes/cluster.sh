@@ -118,9 +118,8 @@ END
     say "the cluster is up after $SECONDS s"
 }
 
-# The base images are stand-ins. That for Rust holds the built programs, so the first stage runs without cargo.
+# The base images are stand-ins.
 build_images() {
-    local program node command
     mkdir "$state"/{pause,rust,source}
     docker import --change 'ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin' "$debian_archive" debootstrap
     printf 'FROM debootstrap\nRUN : >/etc/apt/sources.list\n' | docker build --quiet --tag debian:bookworm-slim -
@@ -128,17 +127,27 @@ build_images() {
     printf 'FROM debian:bookworm-slim\nCOPY tini-static /\nENTRYPOINT ["/tini-static", "-s", "sleep", "infinity"]\n' \
         >"$state/pause/Dockerfile"
     docker build --quiet --tag pause:1 "$state/pause"
-    for program in znode znoded znode-mount; do strip -o "$state/rust/$program" "$binaries/$program"; done
+    cp -r scripts docs "$state/source"
+    build_image "$state/source" "$binaries"
+    # shellcheck disable=SC2034 # checks.sh reads it
+    image=$(image_of .)
+} >"$state/images.log"
+
+# image_of SOURCES: prints the tag that their guide gives to the image.
+image_of() { grep '^docker build' "$1/docs/containers.md" | grep -o 'znodefs:[0-9.]*'; }
+
+# build_image SOURCES BINARIES: builds the image as their guide says, and gives it to the nodes. The stand-in for Rust's image
+# holds the programs, so the first stage runs without cargo.
+build_image() {
+    local program node
+    for program in znode znoded znode-mount; do strip -o "$state/rust/$program" "$2/$program"; done
     printf 'FROM debian:bookworm-slim\nCOPY znode* /built/\nENV BINARIES=/built\nRUN ln -s /bin/true /bin/strip\n' \
         >"$state/rust/Dockerfile"
     docker build --quiet --tag rust:1.95-bookworm "$state/rust"
-    cp -r scripts docs "$state/source"
-    command=$(grep '^docker build' docs/containers.md)
-    on 9 env --chdir "$state/source" sh -c "$command"
-    image=$(grep -o 'znodefs:[0-9.]*' <<<"$command")
-    docker save --output "$state/images.tar" pause:1 "$image"
+    on 9 env --chdir "$1" sh -c "$(grep '^docker build' "$1/docs/containers.md")"
+    docker save --output "$state/images.tar" pause:1 "$(image_of "$1")"
     for node in 1 2 3; do soon 60 on $node ctr --namespace k8s.io images import "$state/images.tar"; done
-} >"$state/images.log"
+}
 
 stop_cluster() {
     local code=$? host group

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use nix::sys::signal::Signal;
-use znodefs_tests::binaries::source_directory;
+use znodefs_tests::binaries::read_page;
 use znodefs_tests::{DebianZooKeeper, Server, Znoded, wait_until};
 
 use crate::world::{Events, LIMIT, World, wait_for_text, wait_until_equal};
@@ -164,7 +164,7 @@ fn the_example_of_the_guide_works_as_printed() {
     let server = Znoded::start();
     let world = World::of(&server);
     world.mount.sh("rmdir app").ok();
-    let page = fs::read_to_string(source_directory().join("docs/mirror.md")).unwrap();
+    let page = read_page("docs/mirror.md");
     let (block, _) = page.split_once("```console\n").unwrap().1.split_once("```").unwrap();
     let (commands, printed): (Vec<_>, Vec<_>) = block.lines().partition(|it| it.starts_with("$ "));
     let script = commands.iter().map(|line| &line[2..]).collect::<Vec<_>>().join("\n");

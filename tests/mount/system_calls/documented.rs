@@ -8,7 +8,7 @@ mod readme;
 mod semantics;
 
 use znodefs_tests::Shell;
-use znodefs_tests::binaries::source_directory;
+use znodefs_tests::binaries::read_page;
 use znodefs_tests::shell::reworded;
 
 /// The commands of an example with their complete output.
@@ -31,8 +31,7 @@ fn other_shell() -> Option<String> {
 
 /// Returns the examples of a page in order.
 pub fn examples(page: &str) -> Vec<Example> {
-    let page = source_directory().join(page);
-    let page = std::fs::read_to_string(page).unwrap();
+    let page = read_page(page);
     let blocks = page.split("```console\n").skip(1);
     let blocks = blocks.map(|block| block.split("```").next().unwrap());
     blocks
@@ -49,7 +48,7 @@ pub fn examples(page: &str) -> Vec<Example> {
 
 /// Returns the `sh` blocks of a page in order.
 fn shell_scripts(page: &str) -> Vec<String> {
-    let text = std::fs::read_to_string(source_directory().join(page)).unwrap();
+    let text = read_page(page);
     text.split("```").filter_map(|block| block.strip_prefix("sh\n")).map(String::from).collect()
 }
 

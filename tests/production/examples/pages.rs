@@ -1,13 +1,10 @@
 //! Takes scripts from the pages.
 
-use std::path::PathBuf;
-
-use znodefs_tests::binaries::source_directory;
+use znodefs_tests::binaries::read_page;
 
 /// Returns a page, in which the README's `mnt/app` is where production keeps it.
 pub fn read(page: &str) -> String {
-    let root = std::env::var_os("ZNODEFS_TEST_PAGES").map_or_else(source_directory, PathBuf::from);
-    std::fs::read_to_string(root.join(page)).unwrap().replace("mnt/app", "/mnt/zk/shared/app")
+    read_page(page).replace("mnt/app", "/mnt/zk/shared/app")
 }
 
 /// Returns the scripts after a heading. Of a `console` block, these are only its commands.

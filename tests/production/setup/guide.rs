@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use znodefs_tests::Background;
-use znodefs_tests::binaries::source_directory;
+pub use znodefs_tests::binaries::read_page as read;
 
 use super::machines::Machines;
 
@@ -25,10 +25,6 @@ struct Step<'a> {
     host: &'a str,
     command: &'a str,
     printed: Vec<&'a str>,
-}
-
-pub fn read(page: &str) -> String {
-    std::fs::read_to_string(source_directory().join(page)).unwrap()
 }
 
 fn steps(page: &str) -> Vec<Step<'_>> {

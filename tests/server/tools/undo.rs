@@ -8,7 +8,7 @@ use znodefs::acl::digest_id;
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{EventType, MultiOp, Request};
 use znodefs::{Acl, CreateMode};
-use znodefs_tests::binaries::source_directory;
+use znodefs_tests::binaries::read_page;
 use znodefs_tests::{Directory, Mount, Ran, Server, Shell, WireClient, Znoded, binary, wait_until};
 
 use crate::damage::znoded;
@@ -30,7 +30,7 @@ fn the_page_leads_from_the_mistake_to_the_restored_tree() {
         ("/etc/znodefs/zoo.cfg", config.display().to_string()),
         ("127.0.0.1:2181", server.address()),
     ]);
-    let page = std::fs::read_to_string(source_directory().join("docs/undo.md")).unwrap();
+    let page = read_page("docs/undo.md");
     let blocks = page.split("```console").skip(1).filter_map(|rest| rest.split("```").next());
     let steps: Vec<&str> = blocks.flat_map(|block| block.split("\n$ ").skip(1)).collect();
     assert!(steps.len() >= 7, "the page has lost its examples");

@@ -1,13 +1,14 @@
-//! Takes three members from an older `znoded` to this one, one at a time and under load:
-//! `scripts/test-upgrade`. Fails after an outage, an expired session or a lost write. An older
-//! mount beside that `znoded` holds a lock and a watch meanwhile, and is then taken over under
-//! load, and again by the last release. With `--and-back`, the members return to the older program.
+//! Takes three members from the last release to this version and back, one at a time and under
+//! load: `scripts/test-upgrade`. Fails after an outage, an expired session or a lost write. A mount
+//! of the last release holds a lock and a watch meanwhile, and is then taken over under load. With
+//! `--mounts-restart`, that must be refused, and the mount is restarted.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
 use tokio::runtime::Runtime;
 use znodefs::acl::digest_id;
 use znodefs_tests::ensemble::SERVICE_LIMIT;
@@ -30,45 +31,35 @@ const PUBLISHER: &str = r#"set -e; n=0
     seq $n | cmp - $me.all"#;
 
 fn main() -> Result<()> {
-    let old = PathBuf::from(std::env::args_os().nth(1).context("expected the older znoded")?);
-    let returns = std::env::args().any(|argument| argument == "--and-back");
+    let release = LastRelease::find().context("ZNODEFS_TEST_LAST_RELEASE is not set")?;
+    let restarts = std::env::args().any(|argument| argument == "--mounts-restart");
     let runtime = Runtime::new()?;
     println!("the leader last, as the guide recommends");
-    upgrade(&runtime, &old, false, returns)?;
+    upgrade(&runtime, &release, false, restarts)?;
     println!("whichever member leads first, so that the new version also leads the old one");
-    upgrade(&runtime, &old, true, returns)
+    upgrade(&runtime, &release, true, restarts)
 }
 
-/// Upgrades a new ensemble.
-fn upgrade(runtime: &Runtime, old: &Path, leader_first: bool, returns: bool) -> Result<()> {
+/// Upgrades a new ensemble, and rolls it back.
+fn upgrade(runtime: &Runtime, old: &LastRelease, leader_first: bool, restarts: bool) -> Result<()> {
     let settings =
         format!("reconfigEnabled=true\nsnapCount=2000\nsuperDigest={}", digest_id(SUPER));
     let mut ensemble = Ensemble::configure(3, 0, &settings);
-    let ids = ensemble.ids();
-    ensemble.set_program(old.into(), Vec::new());
-    for id in &ids {
-        ensemble.start_member(*id);
-    }
-    for id in &ids {
-        ensemble.wait_until_serving(*id);
-    }
-    // The first release lacks these commands, which must not disturb it.
-    if znode(&ensemble, &["verify"]).code != 0 {
-        for command in ["verify", "transfer-leader"] {
-            znode(&ensemble, &[command]).ends_saying(1, &["does not support this command"]);
-        }
-    }
-    let mount = OldMount::start(&old.with_file_name("znode-mount"), &ensemble);
+    ensemble.set_program(old.binary("znoded"), Vec::new());
+    ensemble.start_all();
+    let mut mount = MountInUse::start(old, &ensemble);
     let load = Load::start(runtime, &ensemble, WRITERS);
     let mut steps = replace_members(&mut ensemble, &load, binary("znoded"), leader_first);
-    if let Some(mount) = mount {
-        mount.upgrade(&ensemble);
+    mount.check("new-servers");
+    mount.replace(&binary("znode-mount"), restarts);
+    if restarts {
+        mount.restart();
     }
-    if returns {
-        znode(&ensemble, &["verify"]).ok();
-        let back = replace_members(&mut ensemble, &load, old.into(), leader_first);
-        steps.extend(back.into_iter().map(|(moment, member)| (moment, format!("back: {member}"))));
-    }
+    mount.replace(&old.binary("znode-mount"), restarts);
+    znode(&ensemble, &["verify"]).ok();
+    let back = replace_members(&mut ensemble, &load, old.binary("znoded"), leader_first);
+    steps.extend(back.into_iter().map(|(moment, member)| (moment, format!("back: {member}"))));
+    mount.check("old-servers");
     let verified = znode(&ensemble, &["verify"]);
     let report = load.stop(runtime);
     load::assert_nothing_is_lost(runtime, &ensemble, &report);
@@ -117,58 +108,80 @@ fn replace_members(
     steps
 }
 
-/// A mount of the older release, with a program that holds a lock and watches.
-struct OldMount {
+/// A mount that starts with the last release, and a program that holds a lock and watches there.
+struct MountInUse {
     program: Background,
     mount: Mount,
+    /// A mount of this version.
+    other: Mount,
+    servers: String,
 }
 
-impl OldMount {
-    /// Returns `None` unless the release has a mount that can be taken over.
-    fn start(binary: &Path, ensemble: &Ensemble) -> Option<OldMount> {
-        let help = Command::new(binary).arg("--help").output().ok()?;
-        if !String::from_utf8_lossy(&help.stdout).contains("--take-over") {
-            return None;
-        }
-        let mount = Mount::of_build(binary, &ensemble.connect_string(), &[]);
-        let script = "mkdir d; exec 9> d/f; flock 9; exec inotifywait -m --format '%e %f' d";
-        let program = Background::start(&mount, script);
-        program.wait_for("Watches established.");
-        Some(OldMount { program, mount })
+impl MountInUse {
+    fn start(release: &LastRelease, ensemble: &Ensemble) -> MountInUse {
+        let servers = ensemble.connect_string();
+        let (mount, other) = (release.mount(&servers, &[]), Mount::of(&servers, &[]));
+        mount.sh("mkdir d").ok();
+        MountInUse { program: hold_and_watch(&mount), mount, other, servers }
     }
 
-    fn upgrade(mut self, ensemble: &Ensemble) {
-        let servers = ensemble.connect_string();
-        let other = Mount::of(&servers, &[]);
-        let check = |name: &str| {
-            other.sh(&format!("! flock --nonblock d/f true && touch d/{name}")).ok();
-            self.program.wait_for(&format!("CREATE {name}"));
-        };
-        check("before");
+    /// Checks that the program still has its lock and its watch.
+    fn check(&self, step: &str) {
+        self.other
+            .sh(&format!("! flock --nonblock d/f true && mkdir d/{step} && rmdir d/{step}"))
+            .ok();
+        self.program.wait_for(&format!("CREATE,ISDIR {step}"));
+    }
+
+    /// Lets a program take the mount over while both mounts publish files.
+    fn replace(&mut self, program: &Path, is_refused: bool) {
         let start = |(mount, name): (&Mount, &str)| {
             Background::start(mount, &format!("me={name}; {PUBLISHER}"))
         };
-        let publishers = [(&self.mount, "here"), (&other, "there")].map(start);
-        let wait_for_rounds = || {
-            for name in ["here", "there"] {
-                let round = || std::fs::read(other.join(name)).ok();
-                let before = round();
-                wait_until("a publisher goes on", SERVICE_LIMIT, || round() != before);
-            }
-        };
-        wait_for_rounds();
-        let last = LastRelease::find().map(|release| release.binary("znode-mount"));
-        for (step, program) in [binary("znode-mount")].into_iter().chain(last).enumerate() {
-            self.mount.take_over_by(&program, &[&servers]);
-            check(&format!("after-{step}"));
-            wait_for_rounds();
-            println!("  the mount has kept its lock and its watch with {}", program.display());
+        self.other.sh("rm -f stop").ok();
+        self.mount.sh("test ! -e stop").ok();
+        let publishers = [(&self.mount, "here"), (&self.other, "there")].map(start);
+        self.wait_for_publishers();
+        let is_upgrade = program == binary("znode-mount");
+        if is_refused {
+            let mut command = Command::new(program);
+            command.args(["--take-over", &self.servers]).arg(&*self.mount);
+            let reason = if is_upgrade { "restart the mount" } else { "cannot take over" };
+            Shell::new(&std::env::temp_dir()).run(&mut command).ends_saying(1, &[reason]);
+            assert_eq!(self.mount.process().exit_status(), None);
+        } else {
+            self.mount.take_over_by(program, &[&self.servers]);
         }
-        other.sh("touch stop").ok();
+        self.check(if is_upgrade { "upgrade" } else { "rollback" });
+        self.wait_for_publishers();
+        self.other.sh("touch stop").ok();
         assert_eq!(publishers.map(|mut publisher| publisher.code()), [0, 0], "a write was lost");
-        self.program.process().kill();
-        other.sh("flock d/f true").ok();
+        let outcome = if is_refused { "was refused" } else { "has taken over" };
+        println!("  {} {outcome}; the lock and the watch stay", program.display());
     }
+
+    fn wait_for_publishers(&self) {
+        for name in ["here", "there"] {
+            let round = || std::fs::read(self.other.join(name)).ok();
+            let before = round();
+            wait_until("a publisher goes on", SERVICE_LIMIT, || round() != before);
+        }
+    }
+
+    /// Restarts the mount with this version, which frees the lock, and then the program.
+    fn restart(&mut self) {
+        self.mount.restart(Signal::SIGTERM, &[&self.servers]);
+        self.other.sh("flock d/f true").ok();
+        self.program = hold_and_watch(&self.mount);
+        self.check("restart");
+    }
+}
+
+fn hold_and_watch(mount: &Mount) -> Background {
+    let script = "exec 9> d/f; flock 9; exec inotifywait -m --format '%e %f' d";
+    let program = Background::start(mount, script);
+    program.wait_for("Watches established.");
+    program
 }
 
 fn znode(ensemble: &Ensemble, arguments: &[&str]) -> Ran {
