@@ -42,7 +42,7 @@ async fn connect(host: &str) -> (Result<Transport, String>, io::Result<Transport
         server.start_tls(session.into()).await.map(|()| server)
     };
     let (connected, accepted) = tokio::join!(tls.connect(host, client), accepted);
-    (connected.map_err(|failure| failure.reason), accepted)
+    (connected.map_err(|failure| failure.to_string()), accepted)
 }
 
 /// Sends `data` and returns what the other end sends until `data.len()` bytes have arrived.

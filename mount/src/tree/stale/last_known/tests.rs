@@ -81,11 +81,11 @@ impl Rig {
         self.refresh();
     }
 
-    /// Moves the state into a new cache, which gets what `received` returns of format 7.
-    fn take_over(&mut self, received: fn(Format7) -> Format7) {
-        let (saved, v7) = self.known.save();
+    /// Moves the state into a new cache.
+    fn take_over(&mut self) {
+        let saved = self.known.save();
         self.known = Rig::new(self.known.size_max).known;
-        self.known.load(saved, received(v7));
+        self.known.load(saved);
     }
 
     fn recall(&self, read: Read, znode: &str) -> String {
@@ -243,26 +243,23 @@ fn a_directory_whose_files_were_all_read_gets_its_new_files() {
 }
 
 #[test]
-fn a_directory_stays_complete_through_a_take_over_and_a_rollback() {
-    let rollback: fn(_) -> _ = |_| Format7::default();
-    for received in [|v7| v7, rollback] {
-        let mut rig = with_files_read();
-        rig.read(Read::Children, "/d");
-        for value in ["1", ""] {
-            rig.write("/d/emptied", Some(value));
-            rig.refresh();
-        }
-        // The rate limit lets only the stat through.
-        rig.write("/d/postponed", Some("2"));
-        rig.send(Read::Acl, "/d/postponed");
-        rig.take_over(received);
-        rig.known.set_connected(true);
-        rig.write("/d/emptied", Some("3"));
-        rig.write("/d/later", Some("4"));
+fn a_directory_stays_complete_through_a_take_over() {
+    let mut rig = with_files_read();
+    rig.read(Read::Children, "/d");
+    for value in ["1", ""] {
+        rig.write("/d/emptied", Some(value));
         rig.refresh();
-        let znodes = ["/d/postponed", "/d/emptied", "/d/later"];
-        assert_eq!(znodes.map(|znode| rig.recall(Read::Data, znode)), ["2", "3", "4"]);
     }
+    // The rate limit lets only the stat through.
+    rig.write("/d/postponed", Some("2"));
+    rig.send(Read::Acl, "/d/postponed");
+    rig.take_over();
+    rig.known.set_connected(true);
+    rig.write("/d/emptied", Some("3"));
+    rig.write("/d/later", Some("4"));
+    rig.refresh();
+    let znodes = ["/d/postponed", "/d/emptied", "/d/later"];
+    assert_eq!(znodes.map(|znode| rig.recall(Read::Data, znode)), ["2", "3", "4"]);
 }
 
 #[test]
@@ -297,7 +294,7 @@ fn a_flood_of_unread_files_displaces_nothing_in_other_directories() {
             rig.refresh();
             assert!(rig.known.size() <= 100_000);
             if number == 5 {
-                rig.take_over(|v7| v7);
+                rig.take_over();
             }
         }
         let values = ["/d/a", "/d/before", "/d/after"].map(|znode| rig.recall(Read::Data, znode));
