@@ -96,12 +96,16 @@ impl Caller {
     pub fn of(request: &fuser::Request) -> Caller {
         // Only ID-mapped mounts lack the IDs, and the mount does not negotiate those.
         let [uid, gid] = [request.uid(), request.gid()].map(|id| id.unwrap_or(u32::MAX));
-        Caller { uid, gid, thread: request.pid() }
+        Caller { uid, gid, thread: ThreadId(request.pid()) }
     }
 
     /// Returns a caller of whom only the thread or process is known.
     pub(crate) fn of_thread(thread: ThreadId) -> Caller {
         Caller { uid: 0, gid: 0, thread }
+    }
+
+    pub(crate) fn of_process(process: RawPid) -> Caller {
+        Caller::of_thread(ThreadId::main_of(process))
     }
 
     /// Runs a function that reads `/proc` on a blocking thread.
@@ -140,7 +144,7 @@ impl Caller {
     /// ID, and the PID that was found last.
     pub(crate) async fn find_process(self) -> RawPid {
         static LAST: AtomicU32 = AtomicU32::new(0);
-        let guesses = [self.thread, LAST.load(Ordering::Relaxed)];
+        let guesses = [self.thread.as_pid(), LAST.load(Ordering::Relaxed)];
         if let Some(process) = guesses.into_iter().find(|guess| self.belongs_to(*guess)) {
             return process;
         }
@@ -292,7 +296,7 @@ pub(crate) fn warn_invisible() {
 
 /// Returns the threads of a thread's process, oldest first.
 fn threads_of(thread: ThreadId) -> Vec<ThreadId> {
-    numbers_in(&format!("/proc/{thread}/task")).collect()
+    numbers_in(&format!("/proc/{thread}/task")).map(ThreadId).collect()
 }
 
 fn numbers_in(directory: &str) -> impl Iterator<Item = u32> + use<> {
@@ -309,7 +313,7 @@ pub(crate) fn own_descriptor_path(file: &impl std::os::fd::AsRawFd) -> String {
 /// `/proc`.
 pub(crate) fn is_thread_of(process: RawPid, thread: ThreadId) -> bool {
     // SAFETY: signal 0 is not sent, only its target is looked up.
-    let result = unsafe { libc::syscall(libc::SYS_tgkill, process, thread, 0) };
+    let result = unsafe { libc::syscall(libc::SYS_tgkill, process, thread.0, 0) };
     // EPERM: the thread was found, but belongs to another user.
     result == 0 || Errno::last() == Errno::EPERM
 }
@@ -317,7 +321,7 @@ pub(crate) fn is_thread_of(process: RawPid, thread: ThreadId) -> bool {
 /// Returns whether a thread exists, even if `/proc` hides it (hidepid).
 pub(crate) fn exists(thread: ThreadId) -> bool {
     thread != NO_THREAD
-        && nix::sys::signal::kill(Pid::from_raw(thread as i32), None) != Err(Errno::ESRCH)
+        && nix::sys::signal::kill(Pid::from_raw(thread.0 as i32), None) != Err(Errno::ESRCH)
 }
 
 #[cfg(test)]
@@ -326,7 +330,8 @@ mod tests {
 
     #[test]
     fn supplementary_groups_count() {
-        let caller = Caller { uid: 1, gid: u32::MAX, thread: std::process::id() };
+        let caller =
+            Caller { uid: 1, gid: u32::MAX, thread: ThreadId::main_of(std::process::id()) };
         assert!(
             nix::unistd::getgroups().unwrap().iter().all(|gid| caller.is_in_group(gid.as_raw()))
         );
@@ -340,9 +345,13 @@ mod tests {
         let main = std::process::id();
         let thread = nix::unistd::gettid().as_raw() as u32;
         assert_ne!(thread, main, "tests run on threads of their own");
-        assert!(is_thread_of(main, main) && !is_thread_of(thread, thread) && !is_thread_of(0, 0));
-        assert_eq!(Caller { uid: 0, gid: 0, thread }.process(), main);
-        assert_eq!(Caller { uid: 0, gid: 0, thread: main }.process(), main);
+        assert!(
+            is_thread_of(main, ThreadId::main_of(main))
+                && !is_thread_of(thread, ThreadId::main_of(thread))
+                && !is_thread_of(0, ThreadId(0))
+        );
+        assert_eq!(Caller { uid: 0, gid: 0, thread: ThreadId::main_of(thread) }.process(), main);
+        assert_eq!(Caller { uid: 0, gid: 0, thread: ThreadId::main_of(main) }.process(), main);
         assert_eq!(Caller { uid: 0, gid: 0, thread: NO_THREAD }.process(), 0);
     }
 
@@ -350,18 +359,25 @@ mod tests {
     fn a_thread_whose_name_is_cut_inside_a_character_has_a_process() {
         nix::sys::prctl::set_name(c") Z:\n(обработчик").unwrap();
         let thread = nix::unistd::gettid().as_raw() as u32;
-        assert_eq!(stat_of(thread).unwrap().ppid, nix::unistd::getppid().as_raw());
-        assert_eq!(Caller { uid: 0, gid: 0, thread }.process(), std::process::id());
+        assert_eq!(
+            stat_of(ThreadId::main_of(thread)).unwrap().ppid,
+            nix::unistd::getppid().as_raw()
+        );
+        assert_eq!(
+            Caller { uid: 0, gid: 0, thread: ThreadId::main_of(thread) }.process(),
+            std::process::id()
+        );
     }
 
     #[test]
     fn an_open_file_is_found_until_it_is_closed() {
         use std::os::unix::fs::MetadataExt;
-        let caller = Caller { uid: 0, gid: 0, thread: nix::unistd::gettid().as_raw() as u32 };
+        let caller =
+            Caller { uid: 0, gid: 0, thread: ThreadId(nix::unistd::gettid().as_raw() as u32) };
         let file = tempfile::tempfile().unwrap();
         let inode = file.metadata().unwrap().ino();
-        assert!(caller.has_open(inode));
+        assert!(caller.has_open(InodeNo(inode)));
         drop(file);
-        assert!(!caller.has_open(inode));
+        assert!(!caller.has_open(InodeNo(inode)));
     }
 }

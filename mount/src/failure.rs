@@ -3,6 +3,7 @@
 
 use std::fmt::Display;
 
+use crate::kernel::InodeNo;
 use fuser::Errno;
 use znodefs::ErrorCode;
 use znodefs::client::Error;
@@ -31,7 +32,7 @@ pub(crate) enum Failure {
     /// The inode with this number was renamed or removed since the call began. The mount knows that
     /// now, so the call can be retried.
     #[error("the file was renamed or removed")]
-    Outdated(u64),
+    Outdated(InodeNo),
 }
 
 impl From<Errno> for Failure {

@@ -43,7 +43,7 @@ use route::Router;
 use session::EventStream;
 
 /// The components that report remote changes to local programs.
-pub struct Watching {
+pub(crate) struct Watching {
     /// Receives the session's events.
     pub events: Arc<EventStream>,
     /// The replay helper, which must be started before mounting.
@@ -52,7 +52,7 @@ pub struct Watching {
 
 /// A tree that is served until the caller unmounts it.
 #[derive(Clone)]
-pub struct Served {
+pub(crate) struct Served {
     filesystem: Arc<Filesystem>,
     router: Arc<Router>,
     /// A duplicate of the mount's open device.
@@ -160,7 +160,7 @@ impl Served {
     }
 
     /// Commits appends to files that are still open. Call it before closing the session.
-    pub async fn commit_at_stop(&self) {
+    pub(crate) async fn commit_at_stop(&self) {
         files::commit_at_stop(&self.filesystem).await;
     }
 
@@ -186,7 +186,7 @@ impl Served {
 
     /// Stops the replay helper, and fails the calls that wait for a server. Both would keep the
     /// mount busy during the unmount.
-    pub async fn stop_replay(&self) {
+    pub(crate) async fn stop_replay(&self) {
         self.router.waiters.is_stopping.store(true, Ordering::Relaxed);
         if let Some(helper) = &self.helper {
             helper.stop().await;
@@ -204,13 +204,13 @@ impl Served {
     }
 
     /// Waits until the tree is unmounted and no longer in use.
-    pub async fn finished(&self) {
+    pub(crate) async fn finished(&self) {
         // The wait cannot fail, since `self` owns the channel's sender.
         let _ = self.finished.subscribe().wait_for(|finished| *finished).await;
     }
 
     /// Returns whether the tree is unmounted and no longer in use.
-    pub fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         *self.finished.borrow()
     }
 }

@@ -18,7 +18,7 @@ pub use crate::fuse::interruption::Signals;
 use crate::fuse::replay;
 pub use crate::kernel::system::SystemTimer;
 pub use crate::kernel::{Forget, Kernel, ReplayAction, ReplayCommand, ReplayError, Timer, Waiting};
-use crate::kernel::{HandleNo, InodeNo};
+pub use crate::kernel::{HandleNo, InodeNo, ThreadId};
 use crate::locks::registry::Lock;
 pub use crate::locks::{queues::LockRequest, table::LockKey};
 pub use crate::metadata::AttributeChange;

@@ -8,29 +8,64 @@ pub(crate) mod paused;
 pub(crate) mod state;
 pub(crate) mod system;
 
-use std::io;
 use std::pin::Pin;
 use std::time::{Duration, SystemTime};
+use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 
-/// The number by which the kernel knows an inode.
-pub(crate) type InodeNo = u64;
+/// Defines a type for one kind of number, which is printed and encoded as that number.
+macro_rules! number {
+    ($(#[$doc:meta])* $name:ident($raw:ty)) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Serialize, Deserialize)]
+        #[serde(transparent)]
+        pub struct $name(pub $raw);
 
-/// The number that the mount gives an open file or directory: `fh` in FUSE.
-pub(crate) type HandleNo = u64;
+        impl fmt::Display for $name {
+            fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+                self.0.fmt(formatter)
+            }
+        }
+    };
+}
+
+number! {
+    /// The number by which the kernel knows an inode.
+    InodeNo(u64)
+}
+
+number! {
+    /// The number that the mount gives an open file or directory: `fh` in FUSE.
+    HandleNo(u64)
+}
+
+number! {
+    /// A thread ID in the mount's PID namespace, or 0 if there is none.
+    ThreadId(u32)
+}
+
+impl ThreadId {
+    /// Returns the first thread of a process, which has its ID.
+    pub const fn main_of(process: RawPid) -> ThreadId {
+        ThreadId(process)
+    }
+
+    /// Returns the PID that the thread's process has if this is its first thread.
+    pub const fn as_pid(self) -> RawPid {
+        self.0
+    }
+}
 
 /// The ID of a request of the kernel: `unique` in FUSE.
 pub(crate) type RequestId = u64;
-
-/// A thread ID in the mount's PID namespace, or [`NO_THREAD`].
-pub(crate) type ThreadId = u32;
 
 /// A process ID in the mount's PID namespace, or [`NO_PROCESS`].
 pub(crate) type RawPid = u32;
 
 /// The thread of a request that no program waits for, or whose caller is in another PID namespace.
-pub(crate) const NO_THREAD: ThreadId = 0;
+pub(crate) const NO_THREAD: ThreadId = ThreadId(0);
 
 /// A process that is unknown, or in another PID namespace.
 pub(crate) const NO_PROCESS: RawPid = 0;

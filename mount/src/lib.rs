@@ -28,14 +28,7 @@ mod options;
 mod process;
 mod tree;
 
-pub use fuse::session::{ClientService, EventStream, RootEvents};
-pub use fuse::{Served, Watching};
-pub use inotify::supervisor::ReplayHelper;
-pub use options::{Budget, CACHED_BYTES_MAX_DEFAULT, MountOptions};
+pub use fuse::session::EventStream;
+pub use options::MountOptions;
 pub use process::run;
 pub use tree::Service;
-
-/// The entry point of the replay helper: `znode-mount` starts itself as one.
-pub mod replay_helper {
-    pub use crate::inotify::helper::{is_helper, run};
-}

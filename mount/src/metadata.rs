@@ -109,7 +109,7 @@ impl Metadata {
                 "mode" => metadata.mode = u32::from_str_radix(value, 8).ok(),
                 "uid" => metadata.uid = value.parse().ok(),
                 "gid" => metadata.gid = value.parse().ok(),
-                "inode" => metadata.inode = u64::from_str_radix(value, 16).ok(),
+                "inode" => metadata.inode = u64::from_str_radix(value, 16).ok().map(InodeNo),
                 "mtime" => {
                     let modified = value.parse().ok();
                     has_times = modified.is_some();
@@ -157,7 +157,7 @@ impl Metadata {
         fields.extend(self.mode.map(|mode| format!("mode={mode:o}")));
         fields.extend(self.uid.map(|uid| format!("uid={uid}")));
         fields.extend(self.gid.map(|gid| format!("gid={gid}")));
-        fields.extend(self.inode.map(|inode| format!("inode={inode:x}")));
+        fields.extend(self.inode.map(|InodeNo(inode)| format!("inode={inode:x}")));
         if let Some(times) = self.times {
             let Times { modified, accessed, version, cversion } = times;
             fields.push(format!("mtime={modified}"));
@@ -308,7 +308,7 @@ mod tests {
                 mode,
                 uid,
                 gid,
-                inode: gid.map(|gid| u64::from(gid) << 32),
+                inode: gid.map(|gid| InodeNo(u64::from(gid) << 32)),
                 times,
                 xattrs,
                 created,

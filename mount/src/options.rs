@@ -5,7 +5,7 @@ pub(crate) mod limit;
 use std::time::Duration;
 
 /// The default of [`MountOptions::cached_bytes_max`].
-pub const CACHED_BYTES_MAX_DEFAULT: usize = 64 << 20;
+pub(crate) const CACHED_BYTES_MAX_DEFAULT: usize = 64 << 20;
 
 /// How a tree is shown and who may access it. Every layer reads them with `Tree::options`.
 #[derive(Clone, Debug, PartialEq, Eq)]

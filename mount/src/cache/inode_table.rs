@@ -40,10 +40,10 @@ pub(crate) use numbers::number_to_store;
 type FastMap<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
 
 /// The inode number of the root.
-pub const ROOT: InodeNo = 1;
+pub const ROOT: InodeNo = InodeNo(1);
 
 /// Lower numbers are reserved for the root and the status files.
-pub(crate) const NUMBER_MIN: InodeNo = 1 << 10;
+pub(crate) const NUMBER_MIN: InodeNo = InodeNo(1 << 10);
 
 /// A name in the directory with the inode number `parent`.
 #[derive(Clone, Copy, PartialEq, Eq)]

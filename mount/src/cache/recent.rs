@@ -120,32 +120,48 @@ mod tests {
     fn a_lookup_answers_one_getattr_of_the_same_thread_and_inode() {
         let (lookups, asked) = (Recent::default(), Journal::default().now());
         let now = Duration::from_secs(100);
-        lookups.record(1, Act::LookedUp, 10, asked, now);
-        assert_eq!(lookups.take(2, Act::LookedUp, 10, now), None, "another thread");
-        assert_eq!(lookups.take(1, Act::LookedUp, 10, now), Some(asked));
-        assert_eq!(lookups.take(1, Act::LookedUp, 10, now), None, "the second time");
-        lookups.record(1, Act::LookedUp, 10, asked, now);
-        assert_eq!(lookups.take(1, Act::LookedUp, 11, now), None, "another inode");
+        lookups.record(ThreadId(1), Act::LookedUp, InodeNo(10), asked, now);
+        assert_eq!(
+            lookups.take(ThreadId(2), Act::LookedUp, InodeNo(10), now),
+            None,
+            "another thread"
+        );
+        assert_eq!(lookups.take(ThreadId(1), Act::LookedUp, InodeNo(10), now), Some(asked));
+        assert_eq!(
+            lookups.take(ThreadId(1), Act::LookedUp, InodeNo(10), now),
+            None,
+            "the second time"
+        );
+        lookups.record(ThreadId(1), Act::LookedUp, InodeNo(10), asked, now);
+        assert_eq!(
+            lookups.take(ThreadId(1), Act::LookedUp, InodeNo(11), now),
+            None,
+            "another inode"
+        );
     }
 
     #[test]
     fn an_old_lookup_answers_nothing() {
         let (lookups, asked) = (Recent::default(), Journal::default().now());
         let now = Duration::from_secs(100);
-        lookups.record(1, Act::LookedUp, 10, asked, now);
-        assert_eq!(lookups.take(1, Act::LookedUp, 10, now + Duration::from_millis(10)), None);
+        lookups.record(ThreadId(1), Act::LookedUp, InodeNo(10), asked, now);
+        assert_eq!(
+            lookups.take(ThreadId(1), Act::LookedUp, InodeNo(10), now + Duration::from_millis(10)),
+            None
+        );
     }
 
     #[test]
     fn the_table_is_limited_and_keeps_what_costs_more_than_time() {
         let (lookups, asked) = (Recent::default(), Journal::default().now());
         let now = Duration::from_secs(100);
-        lookups.record(1, Act::FoundBySuffix, 10, asked, Duration::ZERO);
+        lookups.record(ThreadId(1), Act::FoundBySuffix, InodeNo(10), asked, Duration::ZERO);
         for thread in 0..10_000 {
-            lookups.record(thread, Act::LookedUp, 10, asked, now);
+            lookups.record(ThreadId(thread), Act::LookedUp, InodeNo(10), asked, now);
         }
         assert!(lookups.0.lock().len() <= ENTRIES_MAX.get());
-        let ended = [11, 10, 10].map(|inode| lookups.end(1, Act::FoundBySuffix, inode));
+        let ended =
+            [11, 10, 10].map(|inode| lookups.end(ThreadId(1), Act::FoundBySuffix, InodeNo(inode)));
         assert_eq!(ended, [false, true, false]);
     }
 }

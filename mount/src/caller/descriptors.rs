@@ -67,7 +67,7 @@ impl Open {
                 "pos" => open.position = value.parse().ok(),
                 "flags" => open.flags = u32::from_str_radix(value, 8).ok().map(u32::cast_signed),
                 "mnt_id" => open.mount = value.parse().ok(),
-                "ino" => open.inode = value.parse().ok(),
+                "ino" => open.inode = value.parse().ok().map(InodeNo),
                 "lock" => open.has_lock = true,
                 // The fields of a file type follow, and may have the same names.
                 _ => break,

@@ -128,8 +128,11 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_reads_of_avoided_threads_are_left_out() {
-        let reads = || [&[7][..], &[8], &[8, 7]].map(|threads| unless_avoided(threads, || ()));
-        assert_eq!(run(vec![7], reads).await, [None, Some(()), None]);
+        let reads = || {
+            [&[ThreadId(7)][..], &[ThreadId(8)], &[ThreadId(8), ThreadId(7)]]
+                .map(|threads| unless_avoided(threads, || ()))
+        };
+        assert_eq!(run(vec![ThreadId(7)], reads).await, [None, Some(()), None]);
         assert_eq!(run(Vec::new(), reads).await, [Some(()); 3]);
     }
 
@@ -138,17 +141,23 @@ mod tests {
         let (end_execve, execve) = mpsc::channel::<()>();
         let execve = Arc::new(std::sync::Mutex::new(execve));
         let inspect = move || {
-            let stalling = unless_avoided(&[7], || execve.lock().unwrap().recv().is_ok());
-            (stalling, unless_avoided(&[8], || "read"))
+            let stalling = unless_avoided(&[ThreadId(7)], || execve.lock().unwrap().recv().is_ok());
+            (stalling, unless_avoided(&[ThreadId(8)], || "read"))
         };
-        assert_eq!(run_with(Vec::new(), inspect, |thread| thread == 7).await, (None, Some("read")));
+        assert_eq!(
+            run_with(Vec::new(), inspect, |thread| thread == ThreadId(7)).await,
+            (None, Some("read"))
+        );
         drop(end_execve);
     }
 
     #[tokio::test]
     async fn a_read_that_is_only_slow_is_awaited() {
-        let slow =
-            || unless_avoided(&[std::process::id()], || std::thread::sleep(2 * STALL_TIMEOUT));
+        let slow = || {
+            unless_avoided(&[ThreadId::main_of(std::process::id())], || {
+                std::thread::sleep(2 * STALL_TIMEOUT)
+            })
+        };
         assert_eq!(run(Vec::new(), slow).await, Some(()));
     }
 }

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use procfs_core::process::{Stat, StatFlags};
 
 use super::{Caller, descriptors, is_in_proc, numbers_in, stat_of};
-use crate::kernel::InodeNo;
+use crate::kernel::{InodeNo, ThreadId};
 
 /// Commands that create a lock for the script that runs them, and exit.
 const TOOLS: [&str; 6] = ["mkdir", "ln", "mktemp", "dd", "sudo", "timeout"];
@@ -21,11 +21,15 @@ impl Caller {
         let acts_for = |child: &Stat| {
             let is_tool = TOOLS.contains(&&*child.comm);
             let is_forked = child.flags & StatFlags::PF_FORKNOEXEC.bits() != 0;
-            let parent = (is_tool || is_forked).then(|| stat_of(child.ppid as u32))?;
+            let parent =
+                (is_tool || is_forked).then(|| stat_of(ThreadId::main_of(child.ppid as u32)))?;
             parent.filter(|parent| is_tool || parent.comm == child.comm)
         };
-        let own = if self.belongs_to(self.thread) { self.thread } else { self.process() };
-        let script = std::iter::successors(stat_of(own), acts_for).take(DEPTH_MAX).last()?;
+        let guess = self.thread.as_pid();
+        let own = if self.belongs_to(guess) { guess } else { self.process() };
+        let script = std::iter::successors(stat_of(ThreadId::main_of(own)), acts_for)
+            .take(DEPTH_MAX)
+            .last()?;
         Some(format!("{}:{}", script.pid, script.comm))
     }
 
@@ -61,10 +65,11 @@ impl Job {
                 && stat.state != 'Z'
                 && (stat.starttime, stat.pid) > self.start
                 && (stat.ppid == 1
-                    || stat_of(stat.ppid as u32)
+                    || stat_of(ThreadId::main_of(stat.ppid as u32))
                         .is_some_and(|parent| parent.session != stat.session))
         };
-        let orphan = numbers_in("/proc").filter_map(stat_of).find(is_orphan)?;
+        let orphan =
+            numbers_in("/proc").map(ThreadId::main_of).filter_map(stat_of).find(is_orphan)?;
         Some(format!("{}:{}", orphan.pid, orphan.comm))
     }
 }

@@ -136,7 +136,7 @@ pub(super) struct Devices {
 
 impl Devices {
     pub(super) fn of(pid: RawPid) -> Devices {
-        let table = super::read_proc(pid, "mountinfo").unwrap_or_default();
+        let table = super::read_proc(ThreadId::main_of(pid), "mountinfo").unwrap_or_default();
         Devices { table, found: HashMap::new() }
     }
 

@@ -64,7 +64,9 @@ impl WrittenFile {
     /// Returns a new child of the opener that has the file as its output, or has yet to call exec.
     pub(crate) fn find_child(self) -> Option<RawPid> {
         let opened = (self.opening.time.as_millis() / TICK.as_millis()) as u64;
-        let is_new = |child: &RawPid| stat_of(*child).is_none_or(|stat| stat.starttime >= opened);
+        let is_new = |child: &RawPid| {
+            stat_of(ThreadId::main_of(*child)).is_none_or(|stat| stat.starttime >= opened)
+        };
         threads_of(self.opening.thread).into_iter().find_map(|thread| {
             let children = read_proc(thread, &format!("task/{thread}/children"))?;
             let newest = children.split_whitespace().rev().filter_map(|pid| pid.parse().ok());
@@ -80,13 +82,15 @@ impl WrittenFile {
         // Only a shell that was started with exec counts. A forked subshell's descriptors from 10
         // up are inherited, as from `exec {fd}> f`, and are not its saved output.
         let is_script = || {
-            stat_of(child).is_some_and(|stat| stat.flags & StatFlags::PF_FORKNOEXEC.bits() == 0)
-                && Caller::of_thread(child).is_shell()
+            stat_of(ThreadId::main_of(child))
+                .is_some_and(|stat| stat.flags & StatFlags::PF_FORKNOEXEC.bits() == 0)
+                && Caller::of_process(child).is_shell()
         };
         let is_moved = |open: &Open| {
             open.flags.is_some_and(|flags| flags & libc::O_CLOEXEC != 0)
                 || open.descriptor.number >= SAVED_MIN && is_script()
         };
-        self.has_other(child, is_moved) || self.is_output_of(child)
+        self.has_other(ThreadId::main_of(child), is_moved)
+            || self.is_output_of(ThreadId::main_of(child))
     }
 }

@@ -80,12 +80,13 @@ impl Processes for Proc {
 
     fn lineage(&self, thread: ThreadId) -> Vec<ProcessId> {
         let mut lineage = Vec::new();
-        let is_main_thread = is_thread_of(thread, thread);
-        let mut pid = if is_main_thread { thread } else { Caller::of_thread(thread).process() };
+        let is_main_thread = is_thread_of(thread.as_pid(), thread);
+        let mut pid =
+            if is_main_thread { thread.as_pid() } else { Caller::of_thread(thread).process() };
         while pid != NO_PROCESS && lineage.len() < DEPTH_MAX {
             let Some(process) = self.read(pid) else {
                 // With hidepid, the process exists, but its start time and parent are unknown.
-                if exists(pid) {
+                if exists(ThreadId::main_of(pid)) {
                     lineage.push(ProcessId { pid, started: Duration::ZERO });
                 }
                 break;
@@ -102,9 +103,9 @@ impl Processes for Proc {
     }
 
     fn runs(&self, process: ProcessId) -> bool {
-        match stat_of(process.pid) {
+        match stat_of(ThreadId::main_of(process.pid)) {
             Some(stat) => identify(&stat) == process && !is_zombie(&stat),
-            None => exists(process.pid),
+            None => exists(ThreadId::main_of(process.pid)),
         }
     }
 
@@ -139,8 +140,8 @@ impl Processes for Proc {
             return Some(0);
         }
 
-        let count = scans.count(process.pid, device, file.inode, enough)?;
-        match scans.inodes(process.pid) {
+        let count = scans.count(ThreadId::main_of(process.pid), device, file.inode, enough)?;
+        match scans.inodes(ThreadId::main_of(process.pid)) {
             Some(inodes) => self.searched.lock().put(process, inodes),
             // A hint has answered without a scan, so the cached list was not refreshed. Drop it:
             // the process may since have received a lock's descriptor over a Unix socket.
@@ -156,7 +157,7 @@ impl Processes for Proc {
         device: Option<u64>,
         file: Opening,
     ) -> bool {
-        scans.is_apart(process.pid, file.thread, device, file.inode)
+        scans.is_apart(ThreadId::main_of(process.pid), file.thread, device, file.inode)
     }
 
     fn wants_process_lock(&self, thread: ThreadId) -> bool {
@@ -190,9 +191,11 @@ impl Processes for Proc {
     fn find(&self, caller: Caller, pid: RawPid) -> Result<ProcessId, Errno> {
         let depth = status_of(caller.thread).ok_or(Errno::EPERM)?.nspid.unwrap_or_default().len();
         let pid = if depth > 1 { self.translate(caller.thread, depth, pid)? } else { pid };
-        let found = self.read(pid).filter(|process| !process.is_zombie && is_thread_of(pid, pid));
+        let found = self
+            .read(pid)
+            .filter(|process| !process.is_zombie && is_thread_of(pid, ThreadId::main_of(pid)));
         let process = found.ok_or(Errno::ESRCH)?.id;
-        let owner = status_of(pid).ok_or(Errno::ESRCH)?.ruid;
+        let owner = status_of(ThreadId::main_of(pid)).ok_or(Errno::ESRCH)?.ruid;
         if caller.uid == 0 || caller.uid == owner { Ok(process) } else { Err(Errno::EPERM) }
     }
 
@@ -222,13 +225,13 @@ impl Processes for Proc {
 
 impl Proc {
     fn read(&self, pid: RawPid) -> Option<Process> {
-        if execve::is_avoided(pid) {
+        if execve::is_avoided(ThreadId::main_of(pid)) {
             // `status` lacks the start time. A holder of a lock was seen when it took the lock.
-            let parent = status_of(pid)?.ppid as RawPid;
+            let parent = status_of(ThreadId::main_of(pid))?.ppid as RawPid;
             let started = self.start_times.lock().get(&pid).copied().unwrap_or_default();
             return Some(Process { id: ProcessId { pid, started }, parent, is_zombie: false });
         }
-        let stat = stat_of(pid)?;
+        let stat = stat_of(ThreadId::main_of(pid))?;
         let id = identify(&stat);
         self.start_times.lock().put(pid, id.started);
         Some(Process { id, parent: stat.ppid as RawPid, is_zombie: is_zombie(&stat) })
@@ -238,14 +241,16 @@ impl Proc {
     /// ours.
     fn translate(&self, thread: ThreadId, depth: usize, pid: RawPid) -> Result<RawPid, Errno> {
         let has_pid = |ours: &RawPid| {
-            let pids = status_of(*ours).and_then(|status| status.nspid).unwrap_or_default();
+            let pids = status_of(ThreadId::main_of(*ours))
+                .and_then(|status| status.nspid)
+                .unwrap_or_default();
             pids.len() == depth && pids.last() == Some(&(pid as i32))
         };
         // An ancestor process at the same nesting depth is in the same PID namespace.
         let ancestor = self.lineage(thread).into_iter().map(|process| process.pid).find(has_pid);
         let namespace = |ours: RawPid| std::fs::read_link(format!("/proc/{ours}/ns/pid")).ok();
         let other = || {
-            let wanted = namespace(thread)?;
+            let wanted = namespace(thread.as_pid())?;
             numbers_in("/proc")
                 .filter(|ours| namespace(*ours).as_ref() == Some(&wanted))
                 .find(has_pid)
@@ -277,7 +282,7 @@ mod tests {
     }
 
     fn caller(uid: u32) -> Caller {
-        Caller { uid, gid: 0, thread: nix::unistd::gettid().as_raw() as u32 }
+        Caller { uid, gid: 0, thread: ThreadId(nix::unistd::gettid().as_raw() as u32) }
     }
 
     #[tokio::test]
@@ -299,9 +304,11 @@ mod tests {
         let proc = Arc::new(Proc::default());
         let sleeper = Sleeper::start();
         let pid = sleeper.0.id();
-        let expected = proc.lineage(pid);
+        let expected = proc.lineage(ThreadId::main_of(pid));
         assert_eq!(
-            execve::run(vec![std::process::id()], move || proc.lineage(pid)).await,
+            execve::run(vec![ThreadId::main_of(std::process::id())], move || proc
+                .lineage(ThreadId::main_of(pid)))
+            .await,
             expected
         );
     }
@@ -312,13 +319,13 @@ mod tests {
         let sleeper = Sleeper::start();
         let own = nix::unistd::getuid().as_raw();
         let found = proc.find(caller(own), sleeper.0.id()).unwrap();
-        assert_eq!(proc.lineage(found.pid)[1..], proc.lineage(caller(0).thread));
+        assert_eq!(proc.lineage(ThreadId::main_of(found.pid))[1..], proc.lineage(caller(0).thread));
         assert!(found.started <= proc.now());
         assert_eq!(proc.find(caller(own + 1), sleeper.0.id()), Err(Errno::EPERM));
         assert_eq!(proc.find(caller(0), i32::MAX as u32), Err(Errno::ESRCH));
-        let elsewhere = Caller { thread: 0, ..caller(0) };
+        let elsewhere = Caller { thread: ThreadId(0), ..caller(0) };
         assert_eq!(proc.find(elsewhere, sleeper.0.id()), Err(Errno::EPERM));
-        assert_eq!(proc.lineage(0), []);
+        assert_eq!(proc.lineage(ThreadId(0)), []);
     }
 
     #[test]
@@ -326,7 +333,12 @@ mod tests {
         let file = tempfile::NamedTempFile::new_in("/dev/shm").unwrap();
         let metadata = file.as_file().metadata().unwrap();
         let count = |device| {
-            Scans::default().count(std::process::id(), Some(device), metadata.ino(), usize::MAX)
+            Scans::default().count(
+                ThreadId::main_of(std::process::id()),
+                Some(device),
+                InodeNo(metadata.ino()),
+                usize::MAX,
+            )
         };
         assert_eq!(count(metadata.dev()), Some(1));
         let _again = file.reopen().unwrap();

@@ -313,7 +313,7 @@ mod tests {
 
     #[test]
     fn a_killed_thread_is_recognized_while_it_closes_its_files() {
-        let mut stat = stat_of(std::process::id()).unwrap();
+        let mut stat = stat_of(ThreadId::main_of(std::process::id())).unwrap();
         for (code, expected) in [(9, true), (0, false), (768, false)] {
             stat.exit_code = Some(code);
             assert_eq!(was_killed(&stat), expected, "{code}");
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn exiting_threads_are_recognized() {
-        let mut stat = stat_of(std::process::id()).unwrap();
+        let mut stat = stat_of(ThreadId::main_of(std::process::id())).unwrap();
         assert!(!is_exiting(&stat));
         stat.flags = 0x40_0004;
         assert!(is_exiting(&stat));
@@ -331,7 +331,7 @@ mod tests {
     #[tokio::test]
     async fn waiting_ends_when_the_thread_has_ended() {
         let thread = std::thread::spawn(|| nix::unistd::gettid().as_raw() as u32).join().unwrap();
-        interrupted(Some(thread)).await;
-        killed(thread).await;
+        interrupted(Some(ThreadId::main_of(thread))).await;
+        killed(ThreadId::main_of(thread)).await;
     }
 }

@@ -63,7 +63,7 @@ impl FileHandle {
     pub(crate) fn written_by(&self, caller: Caller) {
         let mut state = self.state();
         state.usage = match state.usage {
-            Usage::Unknown if caller.belongs_to(state.opener()) => Usage::Direct,
+            Usage::Unknown if caller.belongs_to(state.opener().as_pid()) => Usage::Direct,
             Usage::Redirection { .. } => Usage::Redirection { writer: Some(caller.thread) },
             usage => usage,
         };
@@ -109,7 +109,7 @@ impl Committer {
 
         let matters = last_close.decide(file) != other_close.decide(file);
         let remains = match usage {
-            Usage::Unknown if !mode.read && caller.belongs_to(opener) => {
+            Usage::Unknown if !mode.read && caller.belongs_to(opener.as_pid()) => {
                 caller.inspect_closer(move |caller| Remains::of_unwritten(caller, written)).await
             }
             _ if !matters => Remains::Descriptors,
@@ -125,7 +125,7 @@ impl Committer {
         };
 
         match remains {
-            Remains::Output => file.state().redirect(opener),
+            Remains::Output => file.state().redirect(opener.as_pid()),
             Remains::Child(child) => file.state().redirect(child),
             Remains::Descriptors | Remains::Nothing => {}
         }

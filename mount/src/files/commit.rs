@@ -61,7 +61,8 @@ impl CommitContext<'_> {
         let opener = state.opener();
         let matters = state.is_changed() || state.stream.is_interim;
         let is_known = thread != NO_THREAD && opener != NO_THREAD && matters;
-        let is_callers = is_known.then(|| opener == thread || is_thread_of(opener, thread));
+        let is_callers =
+            is_known.then(|| opener == thread || is_thread_of(opener.as_pid(), thread));
         let is_named = named.is_some_and(|named| std::ptr::eq(named, file));
         decide(trigger, &state, Relation { is_named, is_callers })
     }

@@ -26,7 +26,7 @@ pub(crate) struct SavedHandles<T> {
 impl<T> Default for Handles<T> {
     fn default() -> Handles<T> {
         Handles(Mutex::new(Tables {
-            last: 0,
+            last: HandleNo(0),
             by_handle: BTreeMap::new(),
             by_inode: HashMap::new(),
         }))
@@ -38,7 +38,7 @@ impl<T> Handles<T> {
     pub(crate) fn insert(&self, inode: InodeNo, opened: T) -> HandleNo {
         let tables = &mut *self.0.lock();
         let opened = Arc::new(opened);
-        tables.last += 1;
+        tables.last.0 += 1;
         tables.by_inode.entry(inode).or_default().push(opened.clone());
         tables.by_handle.insert(tables.last, (inode, opened));
         tables.last
@@ -96,22 +96,22 @@ mod tests {
     fn all_are_listed_in_the_order_of_their_opening() {
         let table = Handles::default();
         for number in 0..20 {
-            table.insert(number % 7, number);
+            table.insert(InodeNo(number % 7), number);
         }
-        assert!(table.of(0).iter().map(|number| **number).eq([0, 7, 14]));
+        assert!(table.of(InodeNo(0)).iter().map(|number| **number).eq([0, 7, 14]));
         assert!(table.all().iter().map(|number| **number).eq(0..20));
     }
 
     #[test]
     fn handles_are_found_by_number_and_by_inode() {
         let table = Handles::default();
-        let (one, two) = (table.insert(7, "one"), table.insert(7, "two"));
+        let (one, two) = (table.insert(InodeNo(7), "one"), table.insert(InodeNo(7), "two"));
         assert_ne!(one, two);
-        assert_eq!(table.of(7).len(), 2);
+        assert_eq!(table.of(InodeNo(7)).len(), 2);
         table.remove(one);
-        assert_eq!(table.of(7).len(), 1);
+        assert_eq!(table.of(InodeNo(7)).len(), 1);
         assert!(table.get(one).is_none() && table.get(two).is_some());
         table.remove(two);
-        assert!(table.of(7).is_empty());
+        assert!(table.of(InodeNo(7)).is_empty());
     }
 }

@@ -40,7 +40,8 @@ impl OpenFiles {
                 && let Some(pending) = file.pending
             {
                 let is_redirected = caller.inspect(move |caller| caller.is_redirected_to(inode));
-                if file.mode.read || caller.belongs_to(file.opener) || is_redirected.await {
+                if file.mode.read || caller.belongs_to(file.opener.as_pid()) || is_redirected.await
+                {
                     return pending;
                 }
             } else if file.opener == caller.thread
@@ -51,7 +52,8 @@ impl OpenFiles {
             }
         }
 
-        let writes = files.iter().any(|file| file.mode.write && caller.belongs_to(file.opener));
+        let writes =
+            files.iter().any(|file| file.mode.write && caller.belongs_to(file.opener.as_pid()));
         if writes || files.iter().all(|file| file.held.is_none_or(|held| held == length)) {
             return length;
         }
@@ -98,16 +100,19 @@ mod tests {
     #[tokio::test]
     async fn a_writing_process_sees_the_length_with_its_pending_changes() {
         let (files, own) = (OpenFiles::default(), std::process::id());
-        let seen =
-            |thread, inode| files.length_seen_by(Caller { uid: 0, gid: 0, thread }, None, inode, 3);
-        let state = OpenFile::created(OpenMode::of(libc::O_WRONLY), own);
-        let handle = files
-            .insert(7, FileHandle::new(Opening { inode: 7, ..Opening::default() }, state, None));
+        let seen = |process, inode| {
+            files.length_seen_by(Caller::of_process(process), None, InodeNo(inode), 3)
+        };
+        let state = OpenFile::created(OpenMode::of(libc::O_WRONLY), ThreadId::main_of(own));
+        let handle = files.insert(
+            InodeNo(7),
+            FileHandle::new(Opening { inode: InodeNo(7), ..Opening::default() }, state, None),
+        );
         assert_eq!(seen(own, 7).await, 3);
         files.get(handle).unwrap().state().write(0, b"12345", 100).unwrap();
         assert_eq!(seen(own, 7).await, 5);
         assert_eq!(seen(1, 7).await, 3, "another process");
         assert_eq!(seen(own, 8).await, 3, "another file");
-        assert!(files.has_own_length(7, 5));
+        assert!(files.has_own_length(InodeNo(7), 5));
     }
 }

@@ -19,7 +19,7 @@ impl FileHandle {
     /// they show its buffered length.
     pub(crate) fn attributes_seen(&self, caller: Caller) {
         let is_writable = self.state().mode().write;
-        if is_writable && !caller.belongs_to(self.opening.thread) {
+        if is_writable && !caller.belongs_to(self.opening.thread.as_pid()) {
             self.value_seen();
         }
     }

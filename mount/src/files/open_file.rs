@@ -236,7 +236,7 @@ impl OpenFile {
     /// Records that the file is the redirected output of `process`, whose last close will commit
     /// it.
     pub(super) fn redirect(&mut self, process: RawPid) {
-        self.opener = process;
+        self.opener = ThreadId::main_of(process);
         self.usage = Usage::Redirection { writer: None };
     }
 
@@ -658,7 +658,7 @@ impl OpenFile {
     /// handle, as the `cp` of uutils does. If the new value is refused, the first handle must not
     /// empty the znode.
     pub(crate) fn other_truncated(&mut self, process: RawPid) {
-        if self.opener == process && process != NO_PROCESS && !self.mode.read {
+        if self.opener == ThreadId::main_of(process) && process != NO_PROCESS && !self.mode.read {
             self.cancel_truncation();
         }
     }

@@ -140,6 +140,7 @@ mod tests {
 
     use super::*;
     use crate::files::open_file::OpenMode;
+    use crate::kernel::ThreadId;
 
     /// The rows of the table in `docs/semantics.md`, with whether the request has a file handle and
     /// a PID.
@@ -173,7 +174,7 @@ mod tests {
     ];
 
     fn samples() -> [(char, OpenFile); 6] {
-        let open = |flags| OpenFile::new(OpenMode::of(flags), 1, None);
+        let open = |flags| OpenFile::new(OpenMode::of(flags), ThreadId(1), None);
         let written = |mut file: OpenFile| file.write(1, b"x", 9).map(|()| file).unwrap();
         let mut extended = open(O_RDWR);
         extended.truncate(5, 9).unwrap();
@@ -182,7 +183,7 @@ mod tests {
             ('w', written(open(O_WRONLY))),
             ('a', written(open(O_WRONLY | O_APPEND))),
             ('s', written(open(O_WRONLY | O_SYNC))),
-            ('m', written(OpenFile::created_exclusively(OpenMode::of(O_RDWR), 1))),
+            ('m', written(OpenFile::created_exclusively(OpenMode::of(O_RDWR), ThreadId(1)))),
             ('x', extended),
         ]
     }

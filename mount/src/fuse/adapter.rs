@@ -26,7 +26,7 @@ use super::route::Router;
 use crate::cache::listing::DirectoryEntry;
 use crate::caller::Caller;
 use crate::kernel::mutex::Mutex;
-use crate::kernel::{InodeNo, NO_PROCESS, RawPid};
+use crate::kernel::{HandleNo, InodeNo, NO_PROCESS, RawPid, ThreadId};
 use crate::locks::queues::LockRequest;
 use crate::locks::table::{LockKey, Range};
 use crate::metadata::AttributeChange;
@@ -61,13 +61,19 @@ impl Adapter {
     /// begin in the kernel's order.
     fn start(&self, request: &Request, inode: INodeNo, call: Call, reply: Reply) {
         let caller = Caller::of(request);
-        if !self.admits(caller.uid, inode.0, &call) {
+        if !self.admits(caller.uid, InodeNo(inode.0), &call) {
             return reply.fail(Errno::EACCES);
         }
 
         let id = Some(request.request_id().0);
-        let mut work =
-            Box::pin(self.router.admit(&self.filesystem, id, caller, inode.0, call, reply));
+        let mut work = Box::pin(self.router.admit(
+            &self.filesystem,
+            id,
+            caller,
+            InodeNo(inode.0),
+            call,
+            reply,
+        ));
 
         let _runtime = self.runtime.enter();
         self.router.gate.occupy(|| {
@@ -98,7 +104,7 @@ impl fuser::Filesystem for Adapter {
     }
 
     fn forget(&self, _: &Request, inode: INodeNo, lookups: u64) {
-        self.filesystem.forget(inode.0, lookups);
+        self.filesystem.forget(InodeNo(inode.0), lookups);
     }
 
     fn getattr(
@@ -108,7 +114,7 @@ impl fuser::Filesystem for Adapter {
         file: Option<FileHandle>,
         reply: ReplyAttr,
     ) {
-        let call = Call::GetAttributes(file.map(|handle| handle.0));
+        let call = Call::GetAttributes(file.map(|handle| HandleNo(handle.0)));
         self.start(request, inode, call, Reply::Attributes(reply));
     }
 
@@ -123,7 +129,7 @@ impl fuser::Filesystem for Adapter {
     ) {
         let mode = mode.map(bits);
         let change = AttributeChange { mode, uid, gid, size, atime, mtime };
-        let call = Call::SetAttributes(handle.map(|handle| handle.0), change);
+        let call = Call::SetAttributes(handle.map(|handle| HandleNo(handle.0)), change);
         self.start(request, inode, call, Reply::Attributes(reply));
     }
 
@@ -208,7 +214,7 @@ impl fuser::Filesystem for Adapter {
         };
         let call = Call::Rename {
             name: name.into(),
-            new_parent: new_parent.0,
+            new_parent: InodeNo(new_parent.0),
             new_name: new_name.into(),
             kind,
         };
@@ -263,7 +269,7 @@ impl fuser::Filesystem for Adapter {
         self.start(
             request,
             inode,
-            Call::Read { handle: handle.0, offset, length: size as usize, is_paged },
+            Call::Read { handle: HandleNo(handle.0), offset, length: size as usize, is_paged },
             Reply::Data(reply),
         );
     }
@@ -282,7 +288,7 @@ impl fuser::Filesystem for Adapter {
     ) {
         let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let append = flags.0 & libc::O_APPEND != 0 && !is_mapped;
-        let call = Call::Write { handle: handle.0, offset, data: data.into(), append };
+        let call = Call::Write { handle: HandleNo(handle.0), offset, data: data.into(), append };
         self.start(request, inode, call, Reply::Write(reply, data.len() as u32));
     }
 
@@ -294,8 +300,8 @@ impl fuser::Filesystem for Adapter {
         owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let key = LockKey { inode: inode.0, owner: owner.0 };
-        self.start(request, inode, Call::Flush(key, handle.0), Reply::Empty(reply));
+        let key = LockKey { inode: InodeNo(inode.0), owner: owner.0 };
+        self.start(request, inode, Call::Flush(key, HandleNo(handle.0)), Reply::Empty(reply));
     }
 
     fn fsync(
@@ -306,7 +312,7 @@ impl fuser::Filesystem for Adapter {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.start(request, inode, Call::Fsync(file.0), Reply::Empty(reply));
+        self.start(request, inode, Call::Fsync(HandleNo(file.0)), Reply::Empty(reply));
     }
 
     fn release(
@@ -319,7 +325,7 @@ impl fuser::Filesystem for Adapter {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.start(request, inode, Call::Release(handle.0), Reply::Empty(reply));
+        self.start(request, inode, Call::Release(HandleNo(handle.0)), Reply::Empty(reply));
     }
 
     fn opendir(&self, request: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -340,9 +346,9 @@ impl fuser::Filesystem for Adapter {
             buffer
                 .lock()
                 .as_mut()
-                .is_none_or(|reply| reply.add(INodeNo(*inode), *next_offset, *kind, name))
+                .is_none_or(|reply| reply.add(INodeNo(inode.0), *next_offset, *kind, name))
         };
-        let call = Call::ReadDirectory { handle: handle.0, offset, add: Box::new(add) };
+        let call = Call::ReadDirectory { handle: HandleNo(handle.0), offset, add: Box::new(add) };
         self.start(request, inode, call, Reply::Directory(reply));
     }
 
@@ -354,7 +360,7 @@ impl fuser::Filesystem for Adapter {
         _: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.start(request, inode, Call::ReleaseDirectory(handle.0), Reply::Empty(reply));
+        self.start(request, inode, Call::ReleaseDirectory(HandleNo(handle.0)), Reply::Empty(reply));
     }
 
     fn fsyncdir(
@@ -422,11 +428,12 @@ impl fuser::Filesystem for Adapter {
         reply: ReplyLock,
     ) {
         let Some(mode) = lock_mode(kind) else { return reply.error(Errno::EINVAL) };
-        let key = LockKey { inode: inode.0, owner: owner.0 };
+        let key = LockKey { inode: InodeNo(inode.0), owner: owner.0 };
+        let handle = HandleNo(handle.0);
         let range = (start, end);
         let wanted = LockRequest {
             key,
-            handle: handle.0,
+            handle: HandleNo(handle.0),
             range,
             mode,
             process: NO_PROCESS,
@@ -440,7 +447,7 @@ impl fuser::Filesystem for Adapter {
         &self,
         request: &Request,
         inode: INodeNo,
-        FileHandle(handle): FileHandle,
+        handle: FileHandle,
         owner: LockOwner,
         start: u64,
         end: u64,
@@ -449,9 +456,10 @@ impl fuser::Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let key = LockKey { inode: inode.0, owner: owner.0 };
+        let key = LockKey { inode: InodeNo(inode.0), owner: owner.0 };
+        let handle = HandleNo(handle.0);
         let range = (start, end);
-        let waiting = sleep.then_some(request.pid());
+        let waiting = sleep.then_some(ThreadId(request.pid()));
         let wanted = lock_mode(kind).map(|mode| LockRequest {
             key,
             handle,
@@ -471,16 +479,17 @@ impl fuser::Filesystem for Adapter {
         &self,
         request: &Request,
         inode: INodeNo,
-        FileHandle(handle): FileHandle,
+        handle: FileHandle,
         owner: LockOwner,
         kind: LockType,
         process: RawPid,
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let key = LockKey { inode: inode.0, owner: owner.0 };
+        let key = LockKey { inode: InodeNo(inode.0), owner: owner.0 };
+        let handle = HandleNo(handle.0);
         let range = WHOLE_FILE;
-        let waiting = sleep.then_some(request.pid());
+        let waiting = sleep.then_some(ThreadId(request.pid()));
         let wanted = lock_mode(kind).map(|mode| LockRequest {
             key,
             handle,

@@ -34,7 +34,7 @@ use crate::tree::CallProgress;
 use crate::tree::outage::POLL_PAUSE;
 
 /// PID 1, the service manager. While it is blocked, no unit starts and no user logs in.
-const INIT: ThreadId = 1;
+const INIT: ThreadId = ThreadId(1);
 /// How long a call of PID 1 may take in an outage. Calls that are served from a cache finish
 /// sooner.
 const INIT_LIMIT: Duration = Duration::from_secs(1);

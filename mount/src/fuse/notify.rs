@@ -36,7 +36,7 @@ impl MountedKernel {
 
     /// Invalidates a dentry. Errors are ignored, since the kernel may not have it cached.
     fn drop_entry(&self, parent: InodeNo, name: &str) {
-        let _ = self.notifier.inval_entry(INodeNo(parent), name.as_ref());
+        let _ = self.notifier.inval_entry(INodeNo(parent.0), name.as_ref());
     }
 
     /// Expires a dentry, or invalidates it if the kernel cannot. `fuser` refuses to do this unless
@@ -52,7 +52,7 @@ impl MountedKernel {
             &FUSE_NOTIFY_INVAL_ENTRY.to_ne_bytes(),
             &[0; 8],
             // `fuse_notify_inval_entry_out`.
-            &parent.to_ne_bytes(),
+            &parent.0.to_ne_bytes(),
             &name_length.to_ne_bytes(),
             &FUSE_EXPIRE_ONLY.to_ne_bytes(),
             name.as_bytes(),
@@ -76,13 +76,13 @@ impl Kernel for MountedKernel {
             Forget::Attributes(inode) => (inode, -1),
             Forget::Listing(inode) => (inode, 0),
         };
-        self.notifier.inval_inode(INodeNo(inode), offset, 0)
+        self.notifier.inval_inode(INodeNo(inode.0), offset, 0)
     }
 
     fn extend(&self, inode: InodeNo, length: u64, last: u8) -> Waiting<()> {
         self.wait(move |kernel| {
             // Ignore errors: the kernel may have evicted the inode.
-            let _ = kernel.notifier.store(INodeNo(inode), length - 1, &[last]);
+            let _ = kernel.notifier.store(INodeNo(inode.0), length - 1, &[last]);
         })
     }
 
@@ -103,7 +103,7 @@ impl Kernel for MountedKernel {
     }
 
     fn prune(&self, inodes: Vec<InodeNo>) -> Waiting<bool> {
-        let inodes: Vec<_> = inodes.into_iter().map(INodeNo).collect();
+        let inodes: Vec<_> = inodes.into_iter().map(|inode| INodeNo(inode.0)).collect();
         let notifier = self.notifier.clone();
         let pruned = spawn_blocking(move || notifier.prune(&inodes));
         Box::pin(async { pruned.await.is_ok_and(|sent| sent.is_ok()) })

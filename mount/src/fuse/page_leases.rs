@@ -57,7 +57,7 @@ pub(super) async fn before_reply(
     answer: &mut Answer,
 ) {
     let inode = match answer {
-        Answer::Entry(LookupOutcome::Found(entry, _)) => entry.attributes.ino.0,
+        Answer::Entry(LookupOutcome::Found(entry, _)) => entry.inode(),
         Answer::Attributes(_) | Answer::Opened(_) => inode,
         _ => return,
     };

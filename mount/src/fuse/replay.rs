@@ -16,7 +16,7 @@ use crate::ops::lookup::{LookupReply, entry};
 
 /// The reply to every OPEN and CREATE of the helper. Its files need no state, so they share one
 /// dummy file handle.
-const OPENED: Opened = Opened { handle: HandleNo::MAX, is_stream: false, needs_flush: false };
+const OPENED: Opened = Opened { handle: HandleNo(u64::MAX), is_stream: false, needs_flush: false };
 
 /// Answers a FUSE request of the helper. Returns `None` if it is to be served like that of any
 /// other program.

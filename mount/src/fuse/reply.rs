@@ -73,17 +73,17 @@ impl Reply {
                 _ => reply.data(&value),
             },
             (Reply::Open(reply), Answer::Opened(opened)) => {
-                reply.opened(FileHandle(opened.handle), open_flags(opened))
+                reply.opened(FileHandle(opened.handle.0), open_flags(opened))
             }
             (Reply::Open(reply), Answer::OpenedDirectory((handle, validity))) => {
                 let mut flags = FopenFlags::empty();
                 flags.set(FopenFlags::FOPEN_CACHE_DIR, validity != ListingValidity::None);
                 flags.set(FopenFlags::FOPEN_KEEP_CACHE, validity == ListingValidity::Kept);
-                reply.opened(FileHandle(handle), flags);
+                reply.opened(FileHandle(handle.0), flags);
             }
             (Reply::Create(reply), Answer::Created((entry, opened, kept))) => {
                 let generation = Generation(entry.generation);
-                let handle = FileHandle(opened.handle);
+                let handle = FileHandle(opened.handle.0);
                 reply.created(&kept, &entry.attributes, generation, handle, open_flags(opened));
             }
             (

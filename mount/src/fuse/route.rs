@@ -505,11 +505,11 @@ async fn release(fs: &Filesystem, handle: HandleNo) {
 /// the call was interrupted.
 pub(crate) async fn undo(fs: &Filesystem, answer: Result<Answer>) {
     match answer {
-        Ok(Answer::Entry(LookupOutcome::Found(entry, _))) => fs.forget(entry.attributes.ino.0, 1),
+        Ok(Answer::Entry(LookupOutcome::Found(entry, _))) => fs.forget(entry.inode(), 1),
         Ok(Answer::Opened(opened)) => release(fs, opened.handle).await,
         Ok(Answer::Created((entry, opened, _))) => {
             release(fs, opened.handle).await;
-            fs.forget(entry.attributes.ino.0, 1);
+            fs.forget(entry.inode(), 1);
         }
         Ok(Answer::OpenedDirectory((handle, _))) => fs.listings.release(handle),
         _ => {}

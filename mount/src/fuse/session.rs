@@ -20,7 +20,7 @@ use crate::tree::stale::Stale;
 use crate::tree::{PendingReply, Service};
 
 /// Implements [`Service`] for a client.
-pub struct ClientService {
+pub(crate) struct ClientService {
     client: Client,
     outside: RootEvents,
     changes: Arc<EventStream>,
@@ -29,20 +29,20 @@ pub struct ClientService {
 /// Wakes the tasks that wait for watch events. Paths include the chroot, and may lie outside the
 /// mounted subtree.
 #[derive(Clone)]
-pub struct RootEvents {
+pub(crate) struct RootEvents {
     chroot: Arc<str>,
     events: EventHub,
 }
 
 impl RootEvents {
     /// Creates the event source of a client. `chroot` is empty if the client has none.
-    pub fn new(chroot: &str) -> RootEvents {
+    pub(crate) fn new(chroot: &str) -> RootEvents {
         RootEvents { chroot: chroot.into(), events: EventHub::new() }
     }
 
     /// Wakes the tasks that wait for this watch event, or for the end of the session. Call it for
     /// everything that the client delivers.
-    pub fn take(&self, delivery: Delivery<'_>) {
+    pub(crate) fn take(&self, delivery: Delivery<'_>) {
         match delivery {
             Delivery::OutsideEvent(event) => self.events.wake(&event.path),
             Delivery::Event(event) if self.chroot.is_empty() => self.events.wake(&event.path),
@@ -61,11 +61,15 @@ impl RootEvents {
 
 impl ClientService {
     /// Creates the service of a client whose sink passes everything to `outside` and `changes`.
-    pub fn new(client: Client, outside: RootEvents, changes: Arc<EventStream>) -> ClientService {
+    pub(crate) fn new(
+        client: Client,
+        outside: RootEvents,
+        changes: Arc<EventStream>,
+    ) -> ClientService {
         ClientService { client, outside, changes }
     }
 
-    pub fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Client {
         &self.client
     }
 }

@@ -15,8 +15,8 @@ use crate::failure::{Result, require};
 use crate::files::handles::Handles;
 use crate::files::open_file::{OpenMode, slice};
 use crate::inotify::supervisor::{EventsDefect, ReplayHelper, WatchRefusal};
-use crate::kernel::InodeNo;
 use crate::kernel::mutex::Mutex;
+use crate::kernel::{HandleNo, InodeNo};
 use crate::naming;
 use crate::ops::Filesystem;
 use crate::ops::access::want;
@@ -27,7 +27,7 @@ use crate::ops::lookup::LookupReply;
 use crate::tree::stale::{Link, Staleness};
 
 /// The inode number of `@status`. Its files are numbered consecutively after it.
-const DIRECTORY: InodeNo = ROOT + 1;
+const DIRECTORY: InodeNo = InodeNo(ROOT.0 + 1);
 
 /// The files in `@status`; `stale` exists only with `-o stale`. The position determines the inode
 /// number, which must survive a take-over, so new files go last.
@@ -56,7 +56,8 @@ enum File {
 
 /// Returns whether a call is about `@status` or one of its files.
 pub(super) fn concerns(inode: InodeNo, call: &Call) -> bool {
-    let is_status = |number| (DIRECTORY..=DIRECTORY + FILES.len() as u64).contains(&number);
+    let is_status =
+        |InodeNo(number)| (DIRECTORY.0..=DIRECTORY.0 + FILES.len() as u64).contains(&number);
     match call {
         Call::Lookup(name) if inode == ROOT => name == naming::STATUS,
         Call::Rename { new_parent, .. } => is_status(inode) || is_status(*new_parent),
@@ -121,7 +122,13 @@ impl Status {
 
     pub(super) fn answer(&self, fs: &Filesystem, inode: InodeNo, call: &Call) -> Result<Answer> {
         let exists = |(name, _): &(&str, InodeNo)| *name != "stale" || fs.tree.stale().is_some();
-        let files = || FILES.map(|(name, _)| name).into_iter().zip(DIRECTORY + 1..).filter(exists);
+        let files = || {
+            FILES
+                .map(|(name, _)| name)
+                .into_iter()
+                .zip((DIRECTORY.0 + 1..).map(InodeNo))
+                .filter(exists)
+        };
         Ok(match call {
             Call::Lookup(name) => {
                 let file = files().find(|(file, _)| name == file).map(|(_, number)| number);
@@ -156,7 +163,7 @@ impl Status {
                 self.open.remove(*handle);
                 Answer::Done
             }
-            Call::OpenDirectory => Answer::OpenedDirectory((0, ListingValidity::None)),
+            Call::OpenDirectory => Answer::OpenedDirectory((HandleNo(0), ListingValidity::None)),
             Call::ReadDirectory { offset, add, .. } => {
                 let names = [(".", DIRECTORY), ("..", ROOT)].into_iter().chain(files()).enumerate();
                 for (index, (name, number)) in names.skip(*offset as usize) {
@@ -200,7 +207,7 @@ impl Status {
     fn text(&self, fs: &Filesystem, number: InodeNo) -> String {
         let service = fs.tree.service();
         let staleness = fs.tree.stale().and_then(|stale| stale.staleness());
-        match FILES.get(number.wrapping_sub(DIRECTORY + 1) as usize).map(|(_, file)| file) {
+        match FILES.get(number.0.wrapping_sub(DIRECTORY.0 + 1) as usize).map(|(_, file)| file) {
             Some(File::State) => String::from(match service.state() {
                 SessionState::Connected if staleness.is_none() => "connected\n",
                 SessionState::Connected | SessionState::Connecting | SessionState::Suspended => {

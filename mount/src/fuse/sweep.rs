@@ -13,6 +13,7 @@ use znodefs::wire::filter::FOLLOWED_MAX;
 
 use crate::cache::Inode;
 use crate::inotify::replayer::DentryUse;
+use crate::kernel::InodeNo;
 use crate::ops::{Filesystem, lookup};
 use crate::options::limit::Limit;
 
@@ -165,7 +166,7 @@ pub(crate) async fn prune(fs: &Filesystem) {
     let gone = fs.cache.lock().sweeper().begin_pruning();
 
     // First the negative dentries, one directory at a time.
-    let mut first = 0;
+    let mut first = InodeNo(0);
     loop {
         let Some(directory) = fs.cache.lock().sweeper().next_with_absent(first) else { break };
         let _turn = fs.replayer.take_turn(directory, DentryUse::Drop).await;

@@ -47,13 +47,13 @@ pub(super) type OrderNo = u64;
 pub(super) const UNNUMBERED: OrderNo = 0;
 
 /// Returns whether the arguments, including the program name, are those of a helper.
-pub fn is_helper(arguments: &[OsString]) -> bool {
+pub(crate) fn is_helper(arguments: &[OsString]) -> bool {
     ROLE.is_selected(arguments)
 }
 
 /// Runs the helper. `arguments` are the process name, the PID of the mount process and the
 /// mountpoint. It exits when its standard input is closed or the mount process ends.
-pub fn run(arguments: &[OsString]) -> ExitCode {
+pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
     // If this fails, the helper still exits when its standard input is closed.
     let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
     if ROLE.enter(arguments) != Some(getppid()) {

@@ -20,7 +20,7 @@ use crate::tree::{Shape, Znode};
 pub(super) const OUTSIDE_NAME: &str = "@replay";
 
 /// Stands for the inode number of `@replay`, the helper's private directory. No real inode has it.
-pub(super) const OUTSIDE: InodeNo = 0;
+pub(super) const OUTSIDE: InodeNo = InodeNo(0);
 
 /// The intended effect of a pending command.
 #[derive(Clone, Debug)]

@@ -75,7 +75,7 @@ pub(crate) enum EventsDefect {
 }
 
 /// The replay helper of a mount.
-pub struct ReplayHelper {
+pub(crate) struct ReplayHelper {
     shared: Arc<SharedHelper>,
     device: OnceLock<(u32, u32)>,
     orders: mpsc::Sender<(OrderNo, Order)>,
@@ -105,7 +105,7 @@ struct RunningHelper {
 
 impl ReplayHelper {
     /// Starts the helper for `mountpoint`, which must be canonical.
-    pub fn start(mountpoint: &Path) -> io::Result<ReplayHelper> {
+    pub(crate) fn start(mountpoint: &Path) -> io::Result<ReplayHelper> {
         let shared = Arc::new(SharedHelper { mountpoint: mountpoint.into(), ..Default::default() });
         let (orders, queue) = mpsc::channel();
         let (started, first) = mpsc::channel();
@@ -132,12 +132,12 @@ impl ReplayHelper {
     }
 
     /// Sets the device number (major, minor) of the mount, once. Commands are executed from now on.
-    pub fn arm(&self, device: (u32, u32)) {
+    pub(crate) fn arm(&self, device: (u32, u32)) {
         let _ = self.device.set(device);
     }
 
     /// Returns whether a thread that waits for a FUSE reply belongs to the helper.
-    pub fn has_thread(&self, thread: ThreadId) -> bool {
+    pub(crate) fn has_thread(&self, thread: ThreadId) -> bool {
         // The helper makes calls only for pending orders, so most requests need no system call.
         if thread == NO_THREAD || self.shared.waiting.lock().is_empty() {
             return false;
@@ -191,7 +191,7 @@ impl ReplayHelper {
     /// Executes a command in the helper, and returns the result of its system call. If the helper
     /// cannot work, only removals and renames fail, so that the caller invalidates their dentries
     /// instead.
-    pub async fn perform(&self, command: ReplayCommand) -> Result<(), ReplayError> {
+    pub(crate) async fn perform(&self, command: ReplayCommand) -> Result<(), ReplayError> {
         let unperformed = match command.action {
             ReplayAction::Unlink
             | ReplayAction::RemoveDirectory
@@ -255,7 +255,7 @@ impl ReplayHelper {
 
     /// Rejects further commands and waits briefly for pending ones, since the mount cannot be
     /// unmounted while the helper uses it.
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         const WAIT_MAX: Duration = Duration::from_millis(500);
         self.shared.is_stopped.store(true, Ordering::Release);
         let idle = async {

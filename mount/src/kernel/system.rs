@@ -68,7 +68,7 @@ impl Descriptor {
     /// Returns whether two descriptors are the same open file; `None` if kcmp(2) fails.
     pub(crate) fn is_same_file(self, other: Descriptor) -> Option<bool> {
         const KCMP_FILE: libc::c_long = 0;
-        let [thread, other_thread] = [self.thread, other.thread].map(|id| id as libc::c_long);
+        let [thread, other_thread] = [self.thread, other.thread].map(|id| id.0 as libc::c_long);
         let [number, other_number] = [self.number, other.number].map(|fd| fd as libc::c_long);
         // SAFETY: the call takes five numbers and accesses no memory.
         let order = unsafe {
@@ -82,7 +82,7 @@ impl Descriptor {
 pub(crate) fn share_descriptors(first: ThreadId, second: ThreadId) -> bool {
     const KCMP_FILES: libc::c_long = 2;
     const UNUSED: libc::c_long = 0;
-    let [first, second] = [first, second].map(|thread| thread as libc::c_long);
+    let [first, second] = [first, second].map(|thread| thread.0 as libc::c_long);
     // SAFETY: the call takes five numbers and accesses no memory.
     unsafe { libc::syscall(libc::SYS_kcmp, first, second, KCMP_FILES, UNUSED, UNUSED) == 0 }
 }

@@ -129,7 +129,7 @@ impl Locks {
         // be gone.
         takers.retain(|(id, taker)| {
             fences.iter().any(|fence| fence.id == *id)
-                || !self.processes.is_thread_of(taker.pid, taker.pid)
+                || !self.processes.is_thread_of(taker.pid, ThreadId::main_of(taker.pid))
         });
         if !takers.is_empty() {
             let ended = inspect(&self.processes, move |processes| {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::caller::descriptors::Scans;
 use crate::caller::processes::{ProcessId, Processes};
-use crate::kernel::{InodeNo, RawPid};
+use crate::kernel::{InodeNo, RawPid, ThreadId};
 pub(crate) use file::LockedFile;
 
 /// How long a new lock may take to pass from `$(sudo mkdir …)` to its script.
@@ -91,7 +91,7 @@ impl Holder {
         match self {
             Holder::Nearest(all) if all.iter().any(|process| lineage.contains(process)) => false,
             Holder::Nearest(all) if is_lost => {
-                matches!(all[..], [holder] if processes.is_thread_of(holder.pid, holder.pid))
+                matches!(all[..], [holder] if processes.is_thread_of(holder.pid, ThreadId::main_of(holder.pid)))
             }
             Holder::Nearest(_) => true,
             Holder::Owner(_, process) => !lineage.contains(process),
@@ -142,8 +142,9 @@ impl Holder {
                     file.is_open_in(processes, scans, &[*process], &[*file])
                         && processes.runs(*process)
                 };
-                let is_known =
-                    known.is_some_and(|process| processes.is_thread_of(process.pid, process.pid));
+                let is_known = known.is_some_and(|process| {
+                    processes.is_thread_of(process.pid, ThreadId::main_of(process.pid))
+                });
                 // Searching all processes is expensive. Skip it if the known holder is alive, and
                 // the caller has nothing to do with the file.
                 if is_known && distance(*known).is_none() && !lineage.iter().any(&mut has_file) {

@@ -122,7 +122,7 @@ impl Queues {
     }
 
     async fn queue_of(&self, znode_path: &str, process: RawPid) -> LockQueue<Tree> {
-        let command = Caller::of_thread(process).inspect(|caller| caller.command());
+        let command = Caller::of_process(process).inspect(|caller| caller.command());
         self.queue(znode_path, &format!("{process}:{}", command.await))
     }
 
@@ -232,7 +232,7 @@ impl Queues {
     ) -> bool {
         while is_held() {
             self.tree.sleep(CLOSE_INTERVAL).await;
-            if Caller::of_thread(process).inspect(move |caller| caller.has_closed(inode)).await {
+            if Caller::of_process(process).inspect(move |caller| caller.has_closed(inode)).await {
                 break;
             }
         }

@@ -54,7 +54,7 @@ impl Locks {
                 if self.refusals.lock().contains_key(&(fence.id, pid)) {
                     continue;
                 }
-                let program = inspect(&self.processes, move |_| Caller::of_thread(pid).command());
+                let program = inspect(&self.processes, move |_| Caller::of_process(pid).command());
                 let program = program.await;
                 self.refusals.lock().insert((fence.id, pid), Refusal { program, holder });
             }
@@ -64,7 +64,7 @@ impl Locks {
     /// Drops the refusals whose fence has ended, or whose process or holder has exited.
     fn forget_freed(&self) {
         let registry = self.registry();
-        let runs = |pid| self.processes.is_thread_of(pid, pid);
+        let runs = |pid| self.processes.is_thread_of(pid, ThreadId::main_of(pid));
         let mut refusals = self.refusals.lock();
         refusals.retain(|(id, pid), refusal| {
             registry.is_fenced(*id) && runs(*pid) && runs(refusal.holder)

@@ -215,7 +215,7 @@ mod tests {
     use super::LockMode::{Exclusive, Shared};
     use super::*;
 
-    const KEY: LockKey = LockKey { inode: 1, owner: 2 };
+    const KEY: LockKey = LockKey { inode: InodeNo(1), owner: 2 };
     const WHOLE: Range = (0, i64::MAX as u64);
 
     fn held(contender: &str, mode: LockMode) -> LockTicket {

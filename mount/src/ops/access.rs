@@ -102,7 +102,7 @@ impl Access {
 
     /// Returns the attributes of an empty file with the default owner.
     pub(crate) fn attributes(&self, number: InodeNo, kind: FileType, perm: u16) -> FileAttr {
-        let ino = INodeNo(number);
+        let ino = INodeNo(number.0);
         let perm = perm & !self.umask;
         FileAttr { ino, kind, perm, nlink: 1, uid: self.uid, gid: self.gid, ..NO_ATTRIBUTES }
     }

@@ -72,11 +72,11 @@ pub(crate) async fn entry(
 
     match result {
         Ok(mut entry) => {
-            mkdir_race::find_losers(fs, entry.attributes.ino.0).await;
+            mkdir_race::find_losers(fs, entry.inode()).await;
             entry.attributes = seen_by(fs, caller, None, entry.attributes).await;
 
             let asked = entry.as_of.unwrap_or(asked);
-            let number = entry.attributes.ino.0;
+            let number = entry.inode();
             fs.recent.record(caller.thread, Act::LookedUp, number, asked, fs.tree.now());
             if name.to_str().is_some_and(has_suffix) {
                 fs.recent.record(caller.thread, Act::FoundBySuffix, number, asked, fs.tree.now());
@@ -164,13 +164,13 @@ pub(crate) async fn stat(
 /// caller without storing it (`fuse_change_attributes`).
 fn show_replacement(fs: &Filesystem, old: FileAttr) -> FileAttr {
     let number = old.ino.0;
-    if !fs.cache.inodes().keeps_old_file(number) {
+    if !fs.cache.inodes().keeps_old_file(InodeNo(number)) {
         return old;
     }
     // Invalidate directly, since `Cache::forget` may skip the notification. The kernel has the
     // inode, so this cannot fail.
     if let Some(kernel) = fs.cache.kernel() {
-        let _ = kernel.forget(Forget::Attributes(number));
+        let _ = kernel.forget(Forget::Attributes(InodeNo(number)));
     }
     let later = |time: SystemTime| time.checked_add(Duration::from_secs(1)).unwrap_or(time);
     FileAttr { nlink: 0, mtime: later(old.mtime), ctime: later(old.ctime), ..old }
@@ -261,7 +261,7 @@ pub(crate) async fn create(
 ) -> Result<(LookupReply, Opened, Duration)> {
     let asked = fs.cache.moment();
     let (entry, opened) = create::create(fs, caller, name, mode, flags).await?;
-    let validity = entry_validity(fs, entry.as_of.unwrap_or(asked), name, entry.attributes.ino.0);
+    let validity = entry_validity(fs, entry.as_of.unwrap_or(asked), name, entry.inode());
     Ok((entry, opened, validity.attributes))
 }
 

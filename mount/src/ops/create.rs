@@ -21,7 +21,7 @@ use crate::caller::Caller;
 use crate::caller::program::Program;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::open_file::{OpenFile, OpenMode};
-use crate::kernel::{InodeNo, RawPid};
+use crate::kernel::{InodeNo, RawPid, ThreadId};
 use crate::locks::take_back::{Claim, Origin};
 use crate::locks::warnings::Topic;
 use crate::metadata::{Created, Metadata};
@@ -137,7 +137,7 @@ pub(crate) async fn mkdir(
     let new = NewFile::new(directory, name, mode & 0o7777 | libc::S_IFDIR, None)?;
     let entry = create_unopened(fs, caller, new).await?;
     fs.misses.forget(caller.thread);
-    let number = entry.attributes.ino.0;
+    let number = entry.inode();
     fs.recent.record(
         caller.thread,
         Act::CreatedDirectory,
@@ -209,7 +209,7 @@ pub(crate) async fn create(
     let exclusive = flags & libc::O_EXCL != 0;
     if name == naming::DATA {
         let entry = create_data_file(fs, &directory, exclusive).await?;
-        return Ok((entry, files::open(fs, caller, entry.attributes.ino.0, flags).await?));
+        return Ok((entry, files::open(fs, caller, entry.inode(), flags).await?));
     }
 
     let mode = mode & 0o7777 | libc::S_IFREG;
@@ -250,11 +250,11 @@ async fn open_created(
 ) -> (LookupReply, Inode, Opened) {
     let NewEntry { entry, inode, znode } = created;
     let file = if new.suffix.sequential {
-        OpenFile::sequential(mode, opener, &inode.name)
+        OpenFile::sequential(mode, ThreadId::main_of(opener), &inode.name)
     } else if new.exclusive {
-        OpenFile::created_exclusively(mode, opener)
+        OpenFile::created_exclusively(mode, ThreadId::main_of(opener))
     } else {
-        OpenFile::created(mode, opener)
+        OpenFile::created(mode, ThreadId::main_of(opener))
     };
 
     // The handle comes first, since a lock `NAME@fd` belongs to it.
@@ -567,7 +567,7 @@ async fn open_existing(
     let is_removed = |failure: &Failure| matches!(failure.errno(), Errno::ENOENT | Errno::ESTALE);
     let again = |failure| if is_removed(&failure) { Failure::Outdated(NO_INODE) } else { failure };
     let entry = found.map_err(again)?;
-    let inode = fs.cache.inode(entry.attributes.ino.0)?;
+    let inode = fs.cache.inode(entry.inode())?;
 
     let open = async {
         // A request for an ephemeral file must not open a persistent one or that of another

@@ -168,7 +168,7 @@ impl EstaleCheck<'_> {
             record(None);
             return self.check_absence(parent, name).await.map(|()| outcome);
         };
-        let found = entry.attributes.ino.0;
+        let found = entry.inode();
         record(Some(found));
 
         if !is_retrying && fs.cache.lock().pending_renames().has_two_names(found) {
@@ -194,7 +194,7 @@ impl EstaleCheck<'_> {
         let mut attempts = 1..ATTEMPTS_MAX;
         loop {
             let entry = lookup::lookup(fs, caller, parent, name).await?;
-            let number = entry.attributes.ino.0;
+            let number = entry.inode();
             if !opens || entry.attributes.kind != FileType::RegularFile || !fs.tree.is_connected() {
                 return Ok(entry);
             }

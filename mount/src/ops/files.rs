@@ -72,13 +72,13 @@ pub(crate) async fn commit(
 
 /// Returns the PID of a caller, or `NO_PROCESS`.
 pub(super) async fn process_of(fs: &Filesystem, caller: Caller) -> RawPid {
-    let is_main_thread = fs.locks.processes.is_thread_of(caller.thread, caller.thread);
-    if is_main_thread { caller.thread } else { caller.find_process().await }
+    let is_main_thread = fs.locks.processes.is_thread_of(caller.thread.as_pid(), caller.thread);
+    if is_main_thread { caller.thread.as_pid() } else { caller.find_process().await }
 }
 
 /// Returns who counts as the opener of a file: the process of a writer, or the thread of a reader.
 async fn opener_of(fs: &Filesystem, caller: Caller, mode: OpenMode) -> ThreadId {
-    if mode.write { process_of(fs, caller).await } else { caller.thread }
+    if mode.write { ThreadId::main_of(process_of(fs, caller).await) } else { caller.thread }
 }
 
 /// `OPEN`. Checks the session, the permissions and the znode, so that open(2) fails and not a later
@@ -380,7 +380,7 @@ pub(super) fn add(fs: &Filesystem, inode: &Inode, mut file: OpenFile) -> Opened 
 
     if mode.truncate {
         for other in fs.files.of(inode.number) {
-            other.state().other_truncated(opening.thread);
+            other.state().other_truncated(opening.thread.as_pid());
         }
         fs.committer.number_change(&file, ChangeEffect::Empties);
         fs.cache.truncated(inode.number, 0);

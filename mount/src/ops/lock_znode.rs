@@ -73,7 +73,7 @@ pub(super) async fn describe_holder(
     caller: Caller,
     named: Option<RawPid>,
 ) -> String {
-    let who = match named.map(Caller::of_thread) {
+    let who = match named.map(Caller::of_process) {
         Some(named) => {
             Some(named.inspect(|named| format!("{}:{}", named.thread, named.command())).await)
         }

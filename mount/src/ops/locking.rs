@@ -19,7 +19,7 @@ use crate::caller::processes::{ProcessId, inspect};
 use crate::failure::{Result, require};
 use crate::files::policy::Trigger;
 use crate::files::{FileHandle, LockMark};
-use crate::kernel::{HandleNo, NO_PROCESS, RawPid, RequestId};
+use crate::kernel::{HandleNo, NO_PROCESS, RawPid, RequestId, ThreadId};
 use crate::locks::holder::Holder;
 use crate::locks::queues::take_over::Waiter;
 use crate::locks::queues::{LockRequest, Obstacle};
@@ -98,7 +98,9 @@ fn outdate_read_values(fs: &Filesystem, request: LockRequest, locked: &Arc<FileH
     }
     for file in fs.files.of(key.inode) {
         let mut state = file.state();
-        if Arc::ptr_eq(locked, &file) || process != NO_PROCESS && state.opener() == process {
+        if Arc::ptr_eq(locked, &file)
+            || process != NO_PROCESS && state.opener() == ThreadId::main_of(process)
+        {
             state.forget_value()
         } else {
             state.synced()
@@ -138,7 +140,7 @@ fn register(
         return lock.fence.clone();
     }
 
-    let file = fs.locks.locked_file(file.opening, process);
+    let file = fs.locks.locked_file(file.opening, ThreadId::main_of(process));
     let holder = owner.map_or(Holder::File(file), |owner| Holder::Owner(file, owner));
     let kind = LockKind::File(key, range);
     let fence = registry.new_fence(table.held(key).map(|held| held.session));

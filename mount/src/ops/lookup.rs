@@ -271,12 +271,15 @@ pub(crate) async fn seen_by(
     handle: Option<HandleNo>,
     attributes: FileAttr,
 ) -> FileAttr {
-    let length = match fs.cache.inodes().get(attributes.ino.0) {
+    let length = match fs.cache.inodes().get(InodeNo(attributes.ino.0)) {
         Some(inode) if inode.shape.is_directory() => return attributes,
         Some(inode) if inode.is_live() => inode.length(),
         _ => attributes.size as usize,
     };
-    with_size(attributes, fs.files.length_seen_by(caller, handle, attributes.ino.0, length).await)
+    with_size(
+        attributes,
+        fs.files.length_seen_by(caller, handle, InodeNo(attributes.ino.0), length).await,
+    )
 }
 
 /// Checks whether the caller has the permissions in `wanted`, as in access(2).

@@ -26,6 +26,12 @@ pub struct LookupReply {
     pub(crate) as_of: Option<Moment>,
 }
 
+impl LookupReply {
+    pub fn inode(&self) -> InodeNo {
+        InodeNo(self.attributes.ino.0)
+    }
+}
+
 /// Returns the path of the znode that a name stands for, without its suffix.
 pub(super) fn path_of(fs: &Filesystem, (parent, name): (InodeNo, &OsStr)) -> Option<String> {
     let inodes = fs.cache.inodes();

@@ -19,7 +19,7 @@ use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::commit::CommitContext;
 use crate::files::policy::Trigger;
-use crate::kernel::InodeNo;
+use crate::kernel::{InodeNo, ThreadId};
 use crate::locks::Remover;
 use crate::locks::registry::Lock;
 use crate::naming::suffix::Suffix;
@@ -340,7 +340,8 @@ impl Removal {
         for process in
             inspect(&fs.locks.processes, move |processes| processes.lineage(thread)).await
         {
-            let context = CommitContext { trigger, thread: process.pid, named: None };
+            let context =
+                CommitContext { trigger, thread: ThreadId::main_of(process.pid), named: None };
             fs.committer.commit(context, files.clone()).await?;
         }
         Ok(())

@@ -29,6 +29,7 @@ use znodefs::{Acl, CreateMode, OpCode, SessionId};
 use crate::fuse::call::{Answer, Call};
 use crate::harness::*;
 use crate::kernel::paused::PausedTimer;
+use crate::kernel::{HandleNo, InodeNo, ThreadId};
 use crate::options::MountOptions;
 use crate::tree::in_memory::{OURS, TestTree};
 
@@ -38,8 +39,8 @@ struct Mount {
     filesystem: Arc<Filesystem>,
 }
 
-const ROOT_USER: Caller = Caller { uid: 0, gid: 0, thread: 0 };
-const STRANGER: Caller = Caller { uid: 4711, gid: 4711, thread: 0 };
+const ROOT_USER: Caller = Caller { uid: 0, gid: 0, thread: ThreadId(0) };
+const STRANGER: Caller = Caller { uid: 4711, gid: 4711, thread: ThreadId(0) };
 
 fn mode(mode: u32) -> AttributeChange {
     AttributeChange { mode: Some(mode), ..AttributeChange::default() }
@@ -81,22 +82,25 @@ impl Mount {
         let mut attributes = self.filesystem.getattr(ROOT).await?;
         for name in path.split('/').filter(|name| !name.is_empty()) {
             let parent = attributes.ino.0;
-            attributes =
-                self.filesystem.lookup(ROOT_USER, parent, OsStr::new(name)).await?.attributes;
+            attributes = self
+                .filesystem
+                .lookup(ROOT_USER, InodeNo(parent), OsStr::new(name))
+                .await?
+                .attributes;
         }
         Ok(attributes)
     }
 
-    async fn inode(&self, path: &str) -> u64 {
-        self.walk(path).await.unwrap_or_else(|error| panic!("{path}: {error:?}")).ino.0
+    async fn inode(&self, path: &str) -> InodeNo {
+        InodeNo(self.walk(path).await.unwrap_or_else(|error| panic!("{path}: {error:?}")).ino.0)
     }
 
-    async fn place<'a>(&self, path: &'a str) -> (u64, &'a OsStr) {
+    async fn place<'a>(&self, path: &'a str) -> (InodeNo, &'a OsStr) {
         let (parent, name) = path.rsplit_once('/').unwrap();
         (self.inode(parent).await, OsStr::new(name))
     }
 
-    async fn open(&self, path: &str, flags: i32) -> Result<u64, Errno> {
+    async fn open(&self, path: &str, flags: i32) -> Result<HandleNo, Errno> {
         let inode = self.inode(path).await;
         Ok(self.filesystem.open(ROOT_USER, inode, flags).await?.handle)
     }
@@ -136,24 +140,24 @@ impl Mount {
         self.filesystem.rename(ROOT_USER, from, to, kind).await
     }
 
-    async fn read(&self, handle: u64, offset: u64) -> String {
+    async fn read(&self, handle: HandleNo, offset: u64) -> String {
         let requests = CacheableRequests::new(self.filesystem.clone());
         let data = requests.read(ROOT_USER, handle, offset, 1000).await.unwrap();
         String::from_utf8(data.to_vec()).unwrap()
     }
 
-    async fn write(&self, handle: u64, offset: u64, text: &str) -> Result<(), Errno> {
+    async fn write(&self, handle: HandleNo, offset: u64, text: &str) -> Result<(), Errno> {
         let data = text.into();
-        self.call(0, Call::Write { handle, offset, data, append: self.appends(handle) })
+        self.call(InodeNo(0), Call::Write { handle, offset, data, append: self.appends(handle) })
             .await
             .map(drop)
     }
 
-    fn appends(&self, handle: u64) -> bool {
+    fn appends(&self, handle: HandleNo) -> bool {
         self.filesystem.files.get(handle).unwrap().state().mode().append
     }
 
-    async fn call(&self, inode: u64, call: Call) -> Result<Answer, Errno> {
+    async fn call(&self, inode: InodeNo, call: Call) -> Result<Answer, Errno> {
         self.filesystem.call(ROOT_USER, inode, call).await
     }
 
@@ -162,9 +166,11 @@ impl Mount {
     }
 
     /// The last close by the process that opened the file.
-    async fn close(&self, handle: u64) -> Result<(), Errno> {
-        let flushed = self.call(0, Call::Flush(LockKey { inode: 0, owner: 0 }, handle)).await;
-        self.call(0, Call::Release(handle)).await.and(flushed).map(drop)
+    async fn close(&self, handle: HandleNo) -> Result<(), Errno> {
+        let flushed = self
+            .call(InodeNo(0), Call::Flush(LockKey { inode: InodeNo(0), owner: 0 }, handle))
+            .await;
+        self.call(InodeNo(0), Call::Release(handle)).await.and(flushed).map(drop)
     }
 
     async fn write_file(&self, path: &str, flags: i32, text: &str) -> Result<(), Errno> {
@@ -364,7 +370,7 @@ async fn the_next_open_sees_the_truncation_of_a_closed_file() {
 #[tokio::test]
 async fn a_process_that_reopens_a_file_sees_its_own_writes() {
     let mount = Mount::new();
-    let ours = Caller { thread: std::process::id(), ..ROOT_USER };
+    let ours = Caller { thread: ThreadId::main_of(std::process::id()), ..ROOT_USER };
     mount.tree.create("/f", Some("old"));
     let inode = mount.inode("/f").await;
     let flags = libc::O_WRONLY | libc::O_TRUNC;
@@ -409,7 +415,7 @@ async fn touch_sets_the_same_bytes_and_explicit_times_set_nothing() {
     assert_eq!(mount.tree.stat("/f").unwrap().version, 1);
     // touch of a new file sets its data once, which tells other mounts that it is complete.
     let (entry, opened) = mount.create("/new", libc::O_WRONLY).await.unwrap();
-    mount.filesystem.setattr(ROOT_USER, entry.attributes.ino.0, None, now).await.unwrap();
+    mount.filesystem.setattr(ROOT_USER, entry.inode(), None, now).await.unwrap();
     mount.close(opened.handle).await.unwrap();
     assert_eq!(mount.tree.stat("/new").unwrap().version, 1);
 }
@@ -461,7 +467,7 @@ async fn suffixes_and_flags_determine_the_type_of_a_znode() {
     assert_eq!(mount.mkdir("/lock@dir/below").await, Err(Errno::EPERM));
     mount.mkdir("/q").await.unwrap();
     let entry = mount.mkdir("/q/n-@seq").await.unwrap();
-    assert_eq!(mount.inode("/q/n-0000000000").await, entry.attributes.ino.0);
+    assert_eq!(mount.inode("/q/n-0000000000").await, entry.inode());
     assert_eq!(mount.walk("/q/n-@seq").await, Err(Errno::ENOENT));
     mount.mkdir("/q/@seq").await.unwrap();
     assert!(mount.tree.stat("/q/0000000001").is_some());
@@ -747,14 +753,16 @@ async fn status_files_describe_the_session() {
         Ok(Answer::Entry(LookupOutcome::Found(entry, _))) => entry.attributes,
         _ => panic!("no {name}"),
     };
-    let directory = look_up(ROOT, "@status").await.ino.0;
+    let directory = InodeNo(look_up(ROOT, "@status").await.ino.0);
     let FileAttr { ino, size, .. } = look_up(directory, "state").await;
-    let Ok(Answer::Opened(opened)) = call(ino.0, Call::Open(libc::O_RDONLY)).await else {
+    let Ok(Answer::Opened(opened)) = call(InodeNo(ino.0), Call::Open(libc::O_RDONLY)).await else {
         panic!()
     };
-    let Ok(Answer::Data(text)) =
-        call(ino.0, Call::Read { handle: opened.handle, offset: 0, length: 99, is_paged: false })
-            .await
+    let Ok(Answer::Data(text)) = call(
+        InodeNo(ino.0),
+        Call::Read { handle: opened.handle, offset: 0, length: 99, is_paged: false },
+    )
+    .await
     else {
         panic!()
     };
@@ -762,7 +770,7 @@ async fn status_files_describe_the_session() {
     assert!(mount.names("/").await.is_empty(), "it is not listed");
     let (sender, names) = std::sync::mpsc::channel();
     let add = move |entry: &DirectoryEntry| sender.send(entry.name.clone()).is_err();
-    call(directory, Call::ReadDirectory { handle: 0, offset: 2, add: Box::new(add) })
+    call(directory, Call::ReadDirectory { handle: HandleNo(0), offset: 2, add: Box::new(add) })
         .await
         .unwrap();
     assert_eq!(

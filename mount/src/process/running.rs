@@ -160,7 +160,7 @@ impl<'a> RunningMount<'a> {
     /// Warns if programs will miss events for remote changes.
     pub(super) async fn check_events(&self) {
         let invocation = &self.plan.invocation;
-        let root = Caller::of_thread(std::process::id());
+        let root = Caller::of_process(std::process::id());
         // Only root can have CAP_FOWNER, so a warning would not help other users.
         let lacks_fowner = invocation.options.access != Access::Owner
             && nix::unistd::geteuid().is_root()

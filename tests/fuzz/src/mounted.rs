@@ -17,8 +17,8 @@ use znodefs::recipe::EventHub;
 use znodefs::wire::{MultiResult, Request, Response};
 use znodefs::{Acl, ErrorCode, OpCode, SessionId, Stat, Zxid};
 use znodefs_mount::harness::{
-    AttributeChange, CacheableRequests, Caller, Filesystem, NAME_LENGTH_MAX, Opened, PendingReply,
-    Proc, ROOT, RenameKind, SystemTimer,
+    AttributeChange, CacheableRequests, Caller, Filesystem, HandleNo, InodeNo, NAME_LENGTH_MAX,
+    Opened, PendingReply, Proc, ROOT, RenameKind, SystemTimer, ThreadId,
 };
 use znodefs_mount::{MountOptions, Service};
 
@@ -220,11 +220,11 @@ struct Kernel {
     filesystem: Arc<Filesystem>,
     requests: CacheableRequests,
     caller: Caller,
-    directories: Vec<u64>,
-    files: Vec<u64>,
-    open: Vec<u64>,
+    directories: Vec<InodeNo>,
+    files: Vec<InodeNo>,
+    open: Vec<HandleNo>,
     /// The handles with `O_APPEND`.
-    appending: Vec<u64>,
+    appending: Vec<HandleNo>,
     names: Vec<String>,
 }
 
@@ -248,7 +248,7 @@ pub fn run(input: &[u8]) {
     let mut kernel = Kernel {
         requests: CacheableRequests::new(filesystem.clone()),
         filesystem,
-        caller: Caller { uid, gid: uid, thread: 0 },
+        caller: Caller { uid, gid: uid, thread: ThreadId(0) },
         directories: vec![ROOT],
         files: Vec::new(),
         open: Vec::new(),
@@ -289,16 +289,16 @@ fn pick<T: Clone>(all: &[T], number: u8) -> Option<T> {
 }
 
 impl Kernel {
-    fn directory(&self, number: u8) -> u64 {
+    fn directory(&self, number: u8) -> InodeNo {
         pick(&self.directories, number).unwrap_or(ROOT)
     }
 
-    fn file(&self, number: u8) -> Result<u64, Errno> {
+    fn file(&self, number: u8) -> Result<InodeNo, Errno> {
         pick(&self.files, number).ok_or(Errno::ENOENT)
     }
 
     /// Returns a directory or file.
-    fn inode(&self, number: u8) -> u64 {
+    fn inode(&self, number: u8) -> InodeNo {
         let file = self.file(number / 2).ok().filter(|_| number % 2 == 1);
         file.unwrap_or_else(|| self.directory(number / 2))
     }
@@ -307,13 +307,13 @@ impl Kernel {
         pick(&self.names, number).unwrap_or_default()
     }
 
-    fn handle(&self, number: u8) -> Result<u64, Errno> {
+    fn handle(&self, number: u8) -> Result<HandleNo, Errno> {
         pick(&self.open, number).ok_or(Errno::EBADF)
     }
 
     fn shown(&mut self, attributes: &FileAttr) {
         assert!(attributes.size <= i64::MAX as u64, "{attributes:?}");
-        let inode = attributes.ino.0;
+        let inode = InodeNo(attributes.ino.0);
         let (same, other) = match attributes.kind {
             FileType::Directory => (&mut self.directories, &mut self.files),
             _ => (&mut self.files, &mut self.directories),
@@ -383,7 +383,7 @@ impl Kernel {
 
     /// Reads a directory in parts. The kernel rejects a whole listing that contains a name with a
     /// slash.
-    async fn list(&mut self, inode: u64) -> Result<(), Errno> {
+    async fn list(&mut self, inode: InodeNo) -> Result<(), Errno> {
         let (handle, _) = self.filesystem.opendir(self.caller, inode).await?;
         let mut offset = 0;
         let result = loop {

@@ -27,7 +27,10 @@ use std::time::Duration;
 use fuser::{Errno, FileAttr, FileType};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock, mpsc};
-use znodefs_mount::harness::{Caller, ListingValidity, LookupOutcome, LookupReply, ROOT, Validity};
+use znodefs_mount::harness::{
+    Caller, HandleNo, InodeNo, ListingValidity, LookupOutcome, LookupReply, ROOT, ThreadId,
+    Validity,
+};
 
 use super::clock::VirtualClock;
 use super::mutations::Mutation;
@@ -45,7 +48,7 @@ const NEVER: u64 = 0;
 /// A cached name; a negative entry if it has no inode.
 #[derive(Clone, Copy)]
 struct Name {
-    inode: Option<u64>,
+    inode: Option<InodeNo>,
     until_us: u64,
 }
 
@@ -62,21 +65,21 @@ struct Inode {
     /// The number of references: open files, watches and pending calls.
     users: usize,
     /// Its directory and name after a rename, under which open files report their changes.
-    renamed: Option<(u64, String)>,
+    renamed: Option<(InodeNo, String)>,
 }
 
 #[derive(Default)]
 struct Caches {
     version: u64,
-    names: BTreeMap<(u64, String), Name>,
-    inodes: BTreeMap<u64, Inode>,
+    names: BTreeMap<(InodeNo, String), Name>,
+    inodes: BTreeMap<InodeNo, Inode>,
     /// By thread, where paths that begin with `.` start.
-    working_directories: BTreeMap<u32, u64>,
-    locks: BTreeMap<u64, Arc<RwLock<()>>>,
-    watchers: BTreeMap<u64, Vec<mpsc::UnboundedSender<String>>>,
+    working_directories: BTreeMap<ThreadId, InodeNo>,
+    locks: BTreeMap<InodeNo, Arc<RwLock<()>>>,
+    watchers: BTreeMap<InodeNo, Vec<mpsc::UnboundedSender<String>>>,
     /// The events of the directories that [`Machine::record`] watches.
-    recorded: BTreeMap<u64, Vec<(EntryEvent, String)>>,
-    file_watchers: BTreeMap<(u64, FileEvent), mpsc::UnboundedSender<()>>,
+    recorded: BTreeMap<InodeNo, Vec<(EntryEvent, String)>>,
+    file_watchers: BTreeMap<(InodeNo, FileEvent), mpsc::UnboundedSender<()>>,
 }
 
 /// A machine's kernel.
@@ -98,11 +101,11 @@ pub struct Machine {
 /// Holds inodes for the duration of a call.
 struct Held<'a> {
     machine: &'a Machine,
-    inodes: Vec<u64>,
+    inodes: Vec<InodeNo>,
 }
 
 impl Held<'_> {
-    fn add(&mut self, inode: u64) {
+    fn add(&mut self, inode: InodeNo) {
         if let Some(known) = self.machine.caches.lock().inodes.get_mut(&inode) {
             known.users += 1;
             self.inodes.push(inode);
@@ -213,13 +216,13 @@ impl Machine {
         Held { machine: self, inodes: Vec::new() }
     }
 
-    fn lock_of(&self, directory: u64) -> Arc<RwLock<()>> {
+    fn lock_of(&self, directory: InodeNo) -> Arc<RwLock<()>> {
         self.caches.lock().locks.entry(directory).or_default().clone()
     }
 
     /// Records an inode from the mount, whose attributes were requested at a version.
-    fn add_inode(&self, entry: LookupReply, kept: Duration, version: u64) -> u64 {
-        let number = entry.attributes.ino.0;
+    fn add_inode(&self, entry: LookupReply, kept: Duration, version: u64) -> InodeNo {
+        let number = entry.inode();
         let caches = &mut *self.caches.lock();
         let inode = caches.inodes.entry(number).or_insert_with(|| Inode {
             generation: entry.generation,
@@ -241,13 +244,13 @@ impl Machine {
         number
     }
 
-    fn keep_name(&self, parent: u64, name: &str, inode: Option<u64>, kept: Duration) {
+    fn keep_name(&self, parent: InodeNo, name: &str, inode: Option<InodeNo>, kept: Duration) {
         let name = (parent, name.to_string());
         let kept = Name { inode, until_us: self.until(kept) };
         self.caches.lock().names.insert(name, kept);
     }
 
-    fn drop_cached_name(&self, parent: u64, name: &str) {
+    fn drop_cached_name(&self, parent: InodeNo, name: &str) {
         self.caches.lock().names.remove(&(parent, name.to_string()));
     }
 
@@ -255,7 +258,7 @@ impl Machine {
     async fn request_lookup(
         &self,
         by: Origin,
-        parent: u64,
+        parent: InodeNo,
         name: &str,
     ) -> Result<LookupOutcome, Errno> {
         let fs = self.filesystem();
@@ -273,7 +276,7 @@ impl Machine {
 
     /// Returns the cached entry of a name. `Err` means that a lookup is needed, and contains the
     /// inode to revalidate, if any.
-    fn known_name(&self, parent: u64, name: &str) -> Result<Option<u64>, Option<u64>> {
+    fn known_name(&self, parent: InodeNo, name: &str) -> Result<Option<InodeNo>, Option<InodeNo>> {
         let known =
             self.caches.lock().names.get(&(parent, name.to_string())).copied().ok_or(None)?;
         if known.until_us > self.clock.now_us() { Ok(known.inode) } else { Err(known.inode) }
@@ -284,11 +287,11 @@ impl Machine {
     async fn look_up(
         &self,
         by: Origin,
-        parent: u64,
+        parent: InodeNo,
         name: &str,
         is_locked: bool,
         is_asked: bool,
-    ) -> Result<Option<u64>, Errno> {
+    ) -> Result<Option<InodeNo>, Errno> {
         let is_asked =
             is_asked || matches!(by, Origin::Program(it) if self.processes.is_repeating(it));
         if self.kind(parent)? != FileType::Directory {
@@ -337,7 +340,7 @@ impl Machine {
     }
 
     /// Resolves a path and holds the inodes of its components.
-    async fn walk(&self, by: Origin, path: &str, held: &mut Held<'_>) -> Result<u64, Errno> {
+    async fn walk(&self, by: Origin, path: &str, held: &mut Held<'_>) -> Result<InodeNo, Errno> {
         let (mut inode, mut above) = (ROOT, Vec::new());
         for name in path.split('/').filter(|name| !name.is_empty()) {
             inode = match (name, by) {
@@ -364,7 +367,7 @@ impl Machine {
     }
 
     /// Notifies the programs that watch a directory of a change of a name.
-    fn announce(&self, directory: u64, name: &str) {
+    fn announce(&self, directory: InodeNo, name: &str) {
         if let Some(watchers) = self.caches.lock().watchers.get(&directory) {
             for watcher in watchers {
                 // The watcher may have ended.
@@ -374,7 +377,7 @@ impl Machine {
     }
 
     /// Invalidates the attributes and the listing of a directory that a program has changed.
-    fn directory_changed(&self, directory: u64) {
+    fn directory_changed(&self, directory: InodeNo) {
         if let Some(inode) = self.caches.lock().inodes.get_mut(&directory) {
             inode.listing = None;
             inode.changes += 1;
@@ -422,7 +425,7 @@ impl Machine {
     }
 
     /// fstat(2), and the second half of stat(2).
-    async fn attributes(&self, caller: Caller, inode: u64) -> Result<FileAttr, Errno> {
+    async fn attributes(&self, caller: Caller, inode: InodeNo) -> Result<FileAttr, Errno> {
         let version = {
             let caches = self.caches.lock();
             let known = caches.inodes.get(&inode).ok_or(Errno::ESTALE)?;
@@ -472,8 +475,8 @@ impl Machine {
     async fn read_directory(
         &self,
         caller: Caller,
-        inode: u64,
-        handle: u64,
+        inode: InodeNo,
+        handle: HandleNo,
         is_kept: bool,
     ) -> Result<Vec<String>, Errno> {
         let changes = {
@@ -508,12 +511,12 @@ impl Machine {
         Ok(names)
     }
 
-    fn kind(&self, inode: u64) -> Result<FileType, Errno> {
+    fn kind(&self, inode: InodeNo) -> Result<FileType, Errno> {
         let caches = self.caches.lock();
         caches.inodes.get(&inode).map(|inode| inode.attributes.kind).ok_or(Errno::ESTALE)
     }
 
-    fn forget_attributes(&self, inode: u64) {
+    fn forget_attributes(&self, inode: InodeNo) {
         let caches = &mut *self.caches.lock();
         caches.version += 1;
         if let Some(known) = caches.inodes.get_mut(&inode) {
@@ -524,7 +527,7 @@ impl Machine {
 
     /// `FUSE_NOTIFY_PRUNE`: evicts the names of an inode without entries, and the inode unless it is
     /// in use. A watch keeps no name.
-    fn prune(&self, number: u64) {
+    fn prune(&self, number: InodeNo) {
         let forgotten = {
             let Caches { names, inodes, .. } = &mut *self.caches.lock();
             if names.keys().any(|(parent, _)| *parent == number) {
@@ -549,7 +552,7 @@ impl Machine {
             let mut evicted = std::mem::take(&mut caches.names);
             caches.names.extend(evicted.extract_if(.., |_, _| !self.random.one_in(2)));
             // A cached name keeps those of the directories above it.
-            let mut directories: Vec<u64> =
+            let mut directories: Vec<InodeNo> =
                 caches.names.keys().map(|(parent, _)| *parent).collect();
             while let Some(directory) = directories.pop() {
                 for (key, name) in evicted.extract_if(.., |_, name| name.inode == Some(directory)) {
@@ -557,7 +560,7 @@ impl Machine {
                     caches.names.insert(key, name);
                 }
             }
-            let is_used = |number: &u64, names: &BTreeMap<(u64, String), Name>| {
+            let is_used = |number: &InodeNo, names: &BTreeMap<(InodeNo, String), Name>| {
                 names
                     .iter()
                     .any(|((parent, _), name)| parent == number || name.inode == Some(*number))

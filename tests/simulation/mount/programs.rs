@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, Zxid};
-use znodefs_mount::harness::Caller;
+use znodefs_mount::harness::{Caller, ThreadId};
 
 use super::history::Node;
 use super::kernel::{Machine, ReadFile};
@@ -84,7 +84,7 @@ impl Mount {
 }
 
 pub fn caller(thread: usize) -> Caller {
-    Caller { uid: 0, gid: 0, thread: FIRST_THREAD + thread as u32 }
+    Caller { uid: 0, gid: 0, thread: ThreadId::main_of(FIRST_THREAD + thread as u32) }
 }
 
 impl World {

@@ -96,7 +96,7 @@ impl InodeTable {
     pub(super) fn free_number(&self, wanted: InodeNo) -> InodeNo {
         let mut number = wanted;
         while self.inodes.contains_key(&number) {
-            number = number.wrapping_add(1).max(NUMBER_MIN);
+            number = InodeNo(number.0.wrapping_add(1)).max(NUMBER_MIN);
         }
         number
     }
@@ -118,7 +118,7 @@ fn shared_number(dentry: Dentry, shape: Shape, znode: &Znode) -> InodeNo {
     if shape.is_name()
         && let Some(stored) = Metadata::of(&znode.acl).inode
     {
-        (stored ^ derive_number(dentry, shape, Zxid::ZERO)).max(NUMBER_MIN)
+        InodeNo(stored.0 ^ derive_number(dentry, shape, Zxid::ZERO).0).max(NUMBER_MIN)
     } else {
         derive_number(dentry, shape, znode.stat.czxid)
     }
@@ -128,12 +128,12 @@ fn shared_number(dentry: Dentry, shape: Shape, znode: &Znode) -> InodeNo {
 /// number. The value is mixed with the new dentry, so that a copy of the ACL gives another number
 /// anywhere else.
 pub(crate) fn number_to_store([from, to]: [Dentry; 2], shape: Shape, znode: &Znode) -> InodeNo {
-    shared_number(from, shape, znode) ^ derive_number(to, shape, Zxid::ZERO)
+    InodeNo(shared_number(from, shape, znode).0 ^ derive_number(to, shape, Zxid::ZERO).0)
 }
 
 /// Derives an inode number with a mixed 64-bit FNV-1a hash, which is the same in every process.
 pub(super) fn derive_number(Dentry { parent, name }: Dentry, shape: Shape, czxid: Zxid) -> InodeNo {
-    let header = parent.to_le_bytes().into_iter().chain(czxid.0.to_le_bytes());
+    let header = parent.0.to_le_bytes().into_iter().chain(czxid.0.to_le_bytes());
     let bytes = header.chain([shape as u8]).chain(name.bytes());
     let mut hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
@@ -141,5 +141,5 @@ pub(super) fn derive_number(Dentry { parent, name }: Dentry, shape: Shape, czxid
     // The finalizer of splitmix64.
     hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    (hash ^ (hash >> 31)).max(NUMBER_MIN)
+    InodeNo(hash ^ (hash >> 31)).max(NUMBER_MIN)
 }

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     fn order() -> Arc<InodeOrder> {
-        let entries = (0..100).map(|name: u64| (100 - name, name.to_string().into()));
+        let entries = (0..100).map(|name: u64| (InodeNo(100 - name), name.to_string().into()));
         Arc::new(InodeOrder::new("/hosts".into(), entries.collect()))
     }
 

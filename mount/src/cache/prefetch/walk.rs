@@ -327,7 +327,7 @@ mod tests {
     use super::*;
 
     const NOW: Duration = Duration::ZERO;
-    const WALKER: ThreadId = 7;
+    const WALKER: ThreadId = ThreadId(7);
 
     fn open(walks: &mut Walks, directory: &str) {
         walks.open(WALKER, &directory.into(), NOW);
@@ -350,7 +350,7 @@ mod tests {
     fn a_walk_is_that_of_one_thread_through_one_tree_until_it_pauses() {
         let walks = descending(false);
         assert!(walks.is_walking(WALKER, "/top/a/name", NOW));
-        assert!(!walks.is_walking(WALKER + 1, "/top/a/name", NOW));
+        assert!(!walks.is_walking(ThreadId(WALKER.0 + 1), "/top/a/name", NOW));
         assert!(!walks.is_walking(WALKER, "/other/name", NOW));
         assert!(!walks.is_walking(WALKER, "/top/a/name", NOW + PAUSE_MAX));
     }
@@ -376,11 +376,11 @@ mod tests {
         let mut walks = Walks::new();
         open(&mut walks, "/hosts");
         walks.list("/hosts");
-        walks.access(1, Need::Directory, "/hosts/1", true, NOW);
-        walks.access(2, Need::Directory, "/hosts/2", true, NOW);
+        walks.access(ThreadId(1), Need::Directory, "/hosts/1", true, NOW);
+        walks.access(ThreadId(2), Need::Directory, "/hosts/2", true, NOW);
         assert_eq!(std::mem::take(&mut walks.walks[0].allowed), FOR_DIRECTORY);
         walks.walks[0].ahead.insert("/hosts/3".into());
-        walks.access(3, Need::Directory, "/hosts/3", false, NOW);
+        walks.access(ThreadId(3), Need::Directory, "/hosts/3", false, NOW);
         assert_eq!(walks.walks[0].allowed, FOR_EXPECTED);
     }
 }

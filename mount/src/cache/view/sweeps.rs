@@ -139,7 +139,8 @@ impl Sweeper<'_> {
     /// Returns the next negative dentries to drop in a directory.
     pub(crate) fn take_absent(&mut self, directory: InodeNo) -> Vec<String> {
         let Self { sweeps, inodes, replies, .. } = self;
-        let all = (directory, String::new())..(directory.saturating_add(1), String::new());
+        let all =
+            (directory, String::new())..(InodeNo(directory.0.saturating_add(1)), String::new());
         let old = sweeps.absent.extract_if(all, |_, since| is_old(*since, replies.now));
         let mut names: Vec<_> =
             old.take(sweeps.budget.slice()).map(|((_, name), _)| name).collect();

@@ -123,7 +123,7 @@ impl Scans {
     fn is_on(&mut self, device: Option<u64>, open: &Open) -> bool {
         let Some((wanted, mount)) = device.zip(open.mount) else { return true };
         let thread = open.descriptor.thread;
-        let devices = self.devices.entry(thread).or_insert_with(|| Devices::of(thread));
+        let devices = self.devices.entry(thread).or_insert_with(|| Devices::of(thread.as_pid()));
         devices.get(mount).is_none_or(|actual| actual == wanted)
     }
 }

@@ -35,17 +35,17 @@ fn reads_of(ask: impl FnOnce()) -> Reads {
 }
 
 /// Returns a new file with its device and inode.
-fn new_file() -> (File, Option<u64>, u64) {
+fn new_file() -> (File, Option<u64>, InodeNo) {
     let file = tempfile::tempfile_in("/dev/shm").unwrap();
     let metadata = file.metadata().unwrap();
-    (file, Some(metadata.dev()), metadata.ino())
+    (file, Some(metadata.dev()), InodeNo(metadata.ino()))
 }
 
 #[test]
 fn a_scan_skips_sockets_and_the_next_search_reads_one_descriptor() {
     let _sockets: Vec<_> = (0..300).map(|_| UnixDatagram::unbound().unwrap()).collect();
     let (file, _, inode) = new_file();
-    let caller = Caller::of_thread(std::process::id());
+    let caller = Caller::of_process(std::process::id());
 
     let first = reads_of(|| assert!(caller.has_open(inode)));
     assert!(first.descriptors > 300 && first.fdinfos <= first.descriptors - 300, "{first:?}");
@@ -62,7 +62,10 @@ fn a_question_about_many_files_scans_once_and_the_next_reads_only_these() {
     let ask = || {
         let mut scans = Scans::default();
         for (_, device, inode) in &files {
-            assert_eq!(scans.count(std::process::id(), *device, *inode, 1), Some(1));
+            assert_eq!(
+                scans.count(ThreadId::main_of(std::process::id()), *device, *inode, 1),
+                Some(1)
+            );
         }
     };
     assert_eq!(reads_of(ask).scans, 1);
@@ -72,9 +75,9 @@ fn a_question_about_many_files_scans_once_and_the_next_reads_only_these() {
 #[test]
 fn a_holder_that_receives_an_older_file_is_found_to_have_it() {
     let proc = Proc::default();
-    let process = proc.lineage(std::process::id())[0];
+    let process = proc.lineage(ThreadId::main_of(std::process::id()))[0];
     let count = |device, inode| {
-        let older = Opening { inode, thread: 1, time: Duration::ZERO };
+        let older = Opening { inode, thread: ThreadId(1), time: Duration::ZERO };
         proc.count_open_with(&mut Scans::default(), process, device, older, 1)
     };
     let (_own, device, own) = new_file();
@@ -87,10 +90,10 @@ fn a_holder_that_receives_an_older_file_is_found_to_have_it() {
 
 #[test]
 fn nothing_is_known_of_a_process_that_proc_does_not_show() {
-    for thread in [0, i32::MAX as u32] {
-        HINTS.lock().put((thread, 7), 0);
-        assert_eq!(Caller::of_thread(thread).find_open(7), None);
-        assert_eq!(Scans::default().count(thread, None, 7, 1), None);
+    for thread in [0, i32::MAX as u32].map(ThreadId) {
+        HINTS.lock().put((thread, InodeNo(7)), 0);
+        assert_eq!(Caller::of_thread(thread).find_open(InodeNo(7)), None);
+        assert_eq!(Scans::default().count(thread, None, InodeNo(7), 1), None);
     }
 }
 
@@ -130,17 +133,23 @@ impl Drop for Shells {
 }
 
 /// Returns a process's descriptors of a file, by stat(2) of each.
-fn full_scan(thread: u32, device: u64, inode: u64) -> Vec<Descriptor> {
+fn full_scan(thread: ThreadId, device: u64, inode: InodeNo) -> Vec<Descriptor> {
     let is_it = |number: &u32| {
         let file = std::fs::metadata(format!("/proc/{thread}/fd/{number}"));
-        file.is_ok_and(|file| (file.dev(), file.ino()) == (device, inode))
+        file.is_ok_and(|file| (file.dev(), file.ino()) == (device, inode.0))
     };
     let numbers = crate::caller::numbers_in(&format!("/proc/{thread}/fd"));
     numbers.filter(is_it).map(|number| Descriptor { thread, number }).collect()
 }
 
 /// Asks one of the questions about two processes, and compares the answer with full scans.
-fn check(scans: &mut Scans, question: usize, [pid, other]: [u32; 2], device: u64, inode: u64) {
+fn check(
+    scans: &mut Scans,
+    question: usize,
+    [pid, other]: [ThreadId; 2],
+    device: u64,
+    inode: InodeNo,
+) {
     let [own, others] = [pid, other].map(|pid| full_scan(pid, device, inode));
     let shares = |one: &Descriptor, all: &[Descriptor]| {
         all.iter().any(|other| other.is_same_file(*one) == Some(true))
@@ -193,13 +202,13 @@ fn the_reader_agrees_with_full_scans_while_descriptors_come_move_and_go() {
             for _ in 0..4 {
                 let mut scans = Scans::default();
                 for _ in 0..3 {
-                    let pids = [(); 2].map(|()| shells.pids[below(shells.pids.len())]);
+                    let pids = [(); 2].map(|()| ThreadId(shells.pids[below(shells.pids.len())]));
                     let file = &files[below(files.len())];
                     if below(8) == 0 {
                         // The hint of an earlier process with this PID.
-                        HINTS.lock().put((pids[0], file.ino()), below(10) as u32);
+                        HINTS.lock().put((pids[0], InodeNo(file.ino())), below(10) as u32);
                     }
-                    check(&mut scans, below(8), pids, file.dev(), file.ino());
+                    check(&mut scans, below(8), pids, file.dev(), InodeNo(file.ino()));
                 }
             }
         }

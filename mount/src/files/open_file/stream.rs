@@ -198,11 +198,12 @@ mod tests {
     use libc::{O_APPEND, O_RDWR, O_TRUNC, O_WRONLY};
 
     use super::*;
+    use crate::kernel::ThreadId;
 
     const ALL: Due = Due::Commit { withheld: 0 };
 
     fn open(flags: i32) -> OpenFile {
-        OpenFile::new(OpenMode::of(flags), 1, None)
+        OpenFile::new(OpenMode::of(flags), ThreadId(1), None)
     }
 
     fn written(mut file: OpenFile, now: Duration, text: &str) -> OpenFile {
@@ -246,7 +247,9 @@ mod tests {
 
     #[test]
     fn a_redirection_waits_for_its_close_even_if_the_program_appends() {
-        for mut file in [open(O_WRONLY | O_TRUNC), OpenFile::created(OpenMode::of(O_WRONLY), 1)] {
+        for mut file in
+            [open(O_WRONLY | O_TRUNC), OpenFile::created(OpenMode::of(O_WRONLY), ThreadId(1))]
+        {
             file.set_append(true);
             let file = written(file, Duration::ZERO, "a\n");
             assert_eq!(file.due(DELAY, false), Due::Later);

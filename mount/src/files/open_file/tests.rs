@@ -12,7 +12,7 @@ fn value(data: &'static str, version: i32) -> Value {
 }
 
 fn opened(mode: OpenMode, data: &'static str) -> OpenFile {
-    OpenFile::new(mode, SHELL, Some(value(data, 1)))
+    OpenFile::new(mode, ThreadId::main_of(SHELL), Some(value(data, 1)))
 }
 
 const READ: OpenMode = OpenMode {
@@ -35,7 +35,7 @@ fn read(file: &mut OpenFile, offset: u64) -> String {
 }
 
 fn commits_at_close(file: &OpenFile, process: u32, is_last: bool) -> bool {
-    let relation = Relation { is_named: true, is_callers: Some(process == file.opener()) };
+    let relation = Relation { is_named: true, is_callers: Some(process == file.opener().as_pid()) };
     decide(Trigger::Close { is_last }, file, relation).is_some()
 }
 
@@ -53,7 +53,7 @@ fn commit_whole(file: &mut OpenFile) -> Option<String> {
 /// date closes the file after half of the data, and the shell closes it at the end.
 #[test]
 fn a_group_redirected_to_a_file_commits_one_value() {
-    let mut file = OpenFile::new(OVERWRITE, SHELL, None);
+    let mut file = OpenFile::new(OVERWRITE, ThreadId::main_of(SHELL), None);
     assert!(!commits_at_close(&file, SHELL, false), "dup2 closes the first descriptor");
     file.write(0, b"a\n", LIMIT).unwrap();
     file.write(2, b"Mon\n", LIMIT).unwrap();
@@ -67,7 +67,7 @@ fn a_group_redirected_to_a_file_commits_one_value() {
 /// `: > f` and truncate(1): only a truncation.
 #[test]
 fn a_truncation_alone_is_committed_by_the_last_close_of_the_opener() {
-    let mut file = OpenFile::new(OVERWRITE, SHELL, None);
+    let mut file = OpenFile::new(OVERWRITE, ThreadId::main_of(SHELL), None);
     assert!(!commits_at_close(&file, SHELL, false));
     assert!(!commits_at_close(&file, CHILD, true));
     assert!(commits_at_close(&file, SHELL, true));
@@ -78,7 +78,7 @@ fn a_truncation_alone_is_committed_by_the_last_close_of_the_opener() {
 /// the release.
 #[test]
 fn changes_closed_only_by_other_processes_are_committed_at_release() {
-    let mut file = OpenFile::new(OVERWRITE, SHELL, None);
+    let mut file = OpenFile::new(OVERWRITE, ThreadId::main_of(SHELL), None);
     file.write(0, b"Mon\n", LIMIT).unwrap();
     assert!(!commits_at_close(&file, CHILD, true));
     assert!(file.is_changed());
@@ -162,7 +162,7 @@ fn writes_during_a_commit_wait_for_the_next() {
 
 #[test]
 fn a_write_that_exceeds_the_limit_is_rejected() {
-    let mut file = OpenFile::new(OVERWRITE, SHELL, None);
+    let mut file = OpenFile::new(OVERWRITE, ThreadId::main_of(SHELL), None);
     assert_eq!(file.write(0, &[1; 999], LIMIT), Ok(()));
     assert_eq!(file.write(999, &[1; 2], LIMIT), Err(TooLarge));
     assert_eq!(file.write(999, &[1], LIMIT), Err(TooLarge), "a part is missing");
@@ -192,7 +192,7 @@ fn exceeding_the_limit_keeps_earlier_changes_to_a_part_of_the_value() {
 /// `exec 9<>'n-@seq'; read -r name <&9; echo data >&9`: all reads and writes have offset 0.
 #[test]
 fn a_sequential_file_reads_back_its_name_until_something_is_written() {
-    let mut file = OpenFile::sequential(READ_WRITE, SHELL, "n-0000000007");
+    let mut file = OpenFile::sequential(READ_WRITE, ThreadId::main_of(SHELL), "n-0000000007");
     assert_eq!(file.read(0, 2), ReadStep::Data("n-".into()));
     assert_eq!(read(&mut file, 0), "0000000007\n");
     assert_eq!(read(&mut file, 0), "");
@@ -204,7 +204,7 @@ fn a_sequential_file_reads_back_its_name_until_something_is_written() {
 /// Another machine may have changed the value between the creation and the first commit.
 #[test]
 fn the_first_commit_of_a_new_file_is_a_whole_value() {
-    let mut file = OpenFile::created(WRITE, SHELL);
+    let mut file = OpenFile::created(WRITE, ThreadId::main_of(SHELL));
     file.write(0, b"new", LIMIT).unwrap();
     assert_eq!(commit_whole(&mut file).as_deref(), Some("new"));
     file.write(3, b"er", LIMIT).unwrap();
@@ -214,7 +214,7 @@ fn the_first_commit_of_a_new_file_is_a_whole_value() {
 /// Two local programs may write parts of a new file.
 #[test]
 fn the_first_commit_of_a_new_file_keeps_the_part_that_another_open_file_has_written() {
-    let mut file = OpenFile::created(WRITE, SHELL);
+    let mut file = OpenFile::created(WRITE, ThreadId::main_of(SHELL));
     file.write(4, b"tail", LIMIT).unwrap();
     assert!(file.is_modifying(), "the start may be written on another machine");
     file.other_committed(&value("head", 1), CommitExtent::Part);
@@ -298,7 +298,8 @@ fn a_failed_commit_keeps_its_changes_only_on_request() {
 #[test]
 fn a_rename_is_no_conflict_for_readers_of_the_file() {
     let base_version = |read_version| {
-        let mut file = OpenFile::new(READ_WRITE, SHELL, Some(value("x", read_version)));
+        let mut file =
+            OpenFile::new(READ_WRITE, ThreadId::main_of(SHELL), Some(value("x", read_version)));
         assert_eq!(read(&mut file, 0), "x");
         file.moved(4, 0);
         file.write(0, b"y", LIMIT).unwrap();
@@ -311,7 +312,7 @@ fn a_rename_is_no_conflict_for_readers_of_the_file() {
 
 #[test]
 fn a_new_file_stays_new_until_it_is_changed() {
-    let mut file = OpenFile::created(WRITE, SHELL);
+    let mut file = OpenFile::created(WRITE, ThreadId::main_of(SHELL));
     assert!(file.is_new());
     file.write(0, b"x", LIMIT).unwrap();
     assert!(!file.is_new());

@@ -155,7 +155,7 @@ async fn warning_of_orphans(
     process: ProcessId,
     ended: Waiting<()>,
 ) -> Waiting<()> {
-    let Some(job) = Caller::of_thread(process.pid).inspect(Job::of).await else { return ended };
+    let Some(job) = Caller::of_process(process.pid).inspect(Job::of).await else { return ended };
     let locks = fs.locks.clone();
     Box::pin(async move {
         ended.await;

@@ -13,7 +13,7 @@ use crate::ops::Filesystem;
 fn find(creator: Caller, lineage: &[ProcessId]) -> Option<ProcessId> {
     match (creator.program(), lineage) {
         (Program::Mkdir | Program::Ln, [_, parent, ..]) => {
-            Caller::of_thread(parent.pid).is_shell().then_some(*parent)
+            Caller::of_process(parent.pid).is_shell().then_some(*parent)
         }
         _ => lineage.first().copied(),
     }

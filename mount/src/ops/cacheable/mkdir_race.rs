@@ -71,7 +71,7 @@ impl Misses {
         if !inode.shape.is_directory() {
             return Vec::new();
         }
-        let of_path = (inode.path.clone(), 0)..=(inode.path.clone(), ThreadId::MAX);
+        let of_path = (inode.path.clone(), ThreadId(0))..=(inode.path.clone(), ThreadId(u32::MAX));
         self.0.lock().by_path.range(of_path).map(|(_, thread)| *thread).collect()
     }
 }

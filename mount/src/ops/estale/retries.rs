@@ -190,46 +190,56 @@ mod tests {
     const NOW: Duration = Duration::from_secs(100);
 
     fn reached(all: &EstaleRetries, thread: ThreadId, now: Duration) -> [Option<Reached>; 3] {
-        [10, 20, 30].map(|inode| all.of(thread).reached(inode, now))
+        [10, 20, 30].map(|inode| all.of(thread).reached(InodeNo(inode), now))
     }
 
     #[test]
     fn only_refused_and_found_inodes_are_reached_and_none_of_them_is_cached() {
         let all = EstaleRetries::default();
-        all.looked_up(1, Some(30), true, NOW);
-        all.begin(1, Purpose::Change, [(10, Refused)], NOW);
-        all.looked_up(1, Some(20), true, NOW);
-        assert_eq!(reached(&all, 1, NOW), [Some(Refused), Some(Found), None]);
-        assert_eq!([10, 20, 30].map(|inode| all.allows_caching(inode, NOW)), [false, false, true]);
-        assert_eq!(reached(&all, 2, NOW), [None; 3], "another thread");
-        all.looked_up(1, Some(20), false, NOW);
-        assert_eq!(reached(&all, 1, NOW), [Some(Refused), None, None], "below an old name");
-        assert_eq!(reached(&all, 1, NOW + RETRY_WINDOW), [None; 3]);
-        assert!(all.allows_caching(10, NOW + RETRY_WINDOW));
+        all.looked_up(ThreadId(1), Some(InodeNo(30)), true, NOW);
+        all.begin(ThreadId(1), Purpose::Change, [(InodeNo(10), Refused)], NOW);
+        all.looked_up(ThreadId(1), Some(InodeNo(20)), true, NOW);
+        assert_eq!(reached(&all, ThreadId(1), NOW), [Some(Refused), Some(Found), None]);
+        assert_eq!(
+            [10, 20, 30].map(|inode| all.allows_caching(InodeNo(inode), NOW)),
+            [false, false, true]
+        );
+        assert_eq!(reached(&all, ThreadId(2), NOW), [None; 3], "another thread");
+        all.looked_up(ThreadId(1), Some(InodeNo(20)), false, NOW);
+        assert_eq!(
+            reached(&all, ThreadId(1), NOW),
+            [Some(Refused), None, None],
+            "below an old name"
+        );
+        assert_eq!(reached(&all, ThreadId(1), NOW + RETRY_WINDOW), [None; 3]);
+        assert!(all.allows_caching(InodeNo(10), NOW + RETRY_WINDOW));
     }
 
     #[test]
     fn invisible_callers_neither_replace_nor_end_each_others_estale_retry() {
         let all = EstaleRetries::default();
         for thread in [0, 1] {
-            all.begin(thread, Purpose::Change, [(10, Refused)], NOW);
-            all.begin(thread, Purpose::Read, [(20, Removed)], NOW);
-            all.end(thread);
+            all.begin(ThreadId(thread), Purpose::Change, [(InodeNo(10), Refused)], NOW);
+            all.begin(ThreadId(thread), Purpose::Read, [(InodeNo(20), Removed)], NOW);
+            all.end(ThreadId(thread));
         }
-        assert_eq!(reached(&all, 0, NOW), [Some(Refused), Some(Removed), None]);
-        assert_eq!([0, 1].map(|thread| all.of(thread).purpose(NOW)), [Some(Purpose::Change), None]);
-        assert_eq!(reached(&all, 0, NOW + RETRY_WINDOW), [None, Some(Removed), None]);
+        assert_eq!(reached(&all, ThreadId(0), NOW), [Some(Refused), Some(Removed), None]);
+        assert_eq!(
+            [0, 1].map(|thread| all.of(ThreadId(thread)).purpose(NOW)),
+            [Some(Purpose::Change), None]
+        );
+        assert_eq!(reached(&all, ThreadId(0), NOW + RETRY_WINDOW), [None, Some(Removed), None]);
     }
 
     #[test]
     fn a_thread_that_only_looks_up_names_stops_catching_up() {
         let (all, mut now) = (EstaleRetries::default(), NOW);
-        all.begin(1, Purpose::Unknown, [(10, Refused)], now);
+        all.begin(ThreadId(1), Purpose::Unknown, [(InodeNo(10), Refused)], now);
         for _ in 0..=LOOKUPS_MAX {
             now += RETRY_WINDOW / 2;
-            assert!(all.of(1).purpose(now).is_some());
-            all.looked_up(1, None, true, now);
+            assert!(all.of(ThreadId(1)).purpose(now).is_some());
+            all.looked_up(ThreadId(1), None, true, now);
         }
-        assert_eq!(all.of(1).purpose(now + RETRY_WINDOW / 2), None);
+        assert_eq!(all.of(ThreadId(1)).purpose(now + RETRY_WINDOW / 2), None);
     }
 }

@@ -44,7 +44,7 @@ pub(crate) async fn flush(
         // Only the opener's close reports a value that was too large: other processes may merely
         // have inherited the descriptor.
         let was_too_large = file.state().is_abandoned;
-        if was_too_large && caller.belongs_to(file.opening.thread) {
+        if was_too_large && caller.belongs_to(file.opening.thread.as_pid()) {
             committed = Err(Errno::EFBIG.into());
         }
     }
@@ -138,5 +138,5 @@ pub(crate) async fn finish_release(fs: &Filesystem, closing: Closing) {
 
     // Release the file locks last, so that the next holder finds the data.
     let process = file.lock_mark().as_ref().map_or(NO_PROCESS, |mark| mark.process);
-    release_contenders(fs, file.inode, process, held).await;
+    release_contenders(fs, file.inode, ThreadId::main_of(process), held).await;
 }

@@ -70,7 +70,7 @@ async fn may_be_opener(caller: Caller, file: &FileHandle) -> bool {
 /// reader.
 pub(super) fn reopened(fs: &Filesystem, caller: Caller, inode: InodeNo, writes: bool) {
     for file in fs.files.of(inode).iter().filter(|file| file.opening.thread == caller.thread) {
-        if writes || caller.belongs_to(caller.thread) {
+        if writes || caller.belongs_to(caller.thread.as_pid()) {
             file.state().promised_at = None;
         }
     }

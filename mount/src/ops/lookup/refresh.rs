@@ -9,7 +9,7 @@ use crate::kernel::InodeNo;
 use crate::ops::Filesystem;
 
 /// The inode number in `Failure::Outdated` for a znode of which the kernel has no inode.
-pub(crate) const NO_INODE: InodeNo = 0;
+pub(crate) const NO_INODE: InodeNo = InodeNo(0);
 
 /// Catches up with the leader, and returns the present state of an inode. Fails with
 /// [`Failure::Outdated`] if it has been renamed or removed since the copy was made.

@@ -26,11 +26,11 @@ impl Kernel for Recorder {
         Ok(())
     }
 
-    fn expire_names(&self, _: u64, _: Vec<String>) -> Waiting<()> {
+    fn expire_names(&self, _: InodeNo, _: Vec<String>) -> Waiting<()> {
         Box::pin(async {})
     }
 
-    fn drop_name(&self, _: u64, _: &str) -> Waiting<()> {
+    fn drop_name(&self, _: InodeNo, _: &str) -> Waiting<()> {
         Box::pin(async {})
     }
 
@@ -155,7 +155,7 @@ async fn differences_seen_by_programs_are_still_found() {
     mount.tree.create("/d/new", Some("1"));
     let directory = filesystem.lookup(ROOT_USER, ROOT, OsStr::new("d")).await.unwrap();
     for name in ["file", "new"] {
-        let parent = directory.attributes.ino.0;
+        let parent = directory.inode();
         filesystem.lookup(ROOT_USER, parent, OsStr::new(name)).await.unwrap();
     }
     assert_eq!(found(&filesystem).await, ["/d/file", "/d/new"]);
@@ -297,7 +297,7 @@ async fn differences_are_reported_even_if_a_program_saw_them() {
     mount.tree.create("/d/new", Some("1"));
     mount.tree.create("/d/also", Some("1"));
     assert_eq!(filesystem.replayer.compare().await, Ok(true));
-    let parent = directory.attributes.ino.0;
+    let parent = directory.inode();
     filesystem.lookup(ROOT_USER, parent, OsStr::new("new")).await.unwrap();
     filesystem.replayer.survey("/d").await;
     let mut reported = replay(&filesystem, &next_batch(&filesystem).unwrap()).await;
@@ -325,7 +325,7 @@ async fn a_missed_deletion_is_reported_after_a_recreation() {
 async fn a_directory_that_a_program_has_found_first_is_reported() {
     let (mount, filesystem) = announcing().await;
     let parent = filesystem.lookup(ROOT_USER, ROOT, OsStr::new("d")).await.unwrap();
-    let parent = parent.attributes.ino.0;
+    let parent = parent.inode();
     miss(&mount, &filesystem);
     mount.tree.create("/d/file/child", None);
     mount.tree.delete("/d/directory");
@@ -497,7 +497,7 @@ async fn a_znode_created_with_a_suffix_keeps_its_type_if_it_is_gone_before_it_is
             mount.close(opened.handle).await.unwrap();
             (entry, [ReplayAction::CreateFile { is_empty: true }, ReplayAction::Unlink])
         };
-        filesystem.forget(entry.attributes.ino.0, 1);
+        filesystem.forget(entry.inode(), 1);
         mount.tree.delete("/d/member");
         change_elsewhere(&mount, &filesystem, "/d/member", EventType::NodeDeleted);
         let reported = replay(&filesystem, &next_batch(&filesystem).unwrap()).await;
@@ -590,7 +590,7 @@ async fn the_release_of_a_log_reports_a_close_that_an_outage_has_hidden() {
         if is_shared {
             mount.tree.set("/d/file", "1ours\ntheirs\n");
         }
-        mount.call(0, Call::Release(handle)).await.unwrap();
+        mount.call(InodeNo(0), Call::Release(handle)).await.unwrap();
         filesystem.barriers.settle(None).await;
         let reported = replay_all(&filesystem).await;
         let closed = is_shared.then(|| ("file".to_string(), ReplayAction::Modify));
@@ -614,7 +614,7 @@ async fn a_long_queue_keeps_the_deletion_of_a_new_file_that_a_program_has_seen()
 #[tokio::test]
 async fn a_name_that_was_created_with_a_suffix_and_deleted_unnoticed_is_reported() {
     let (mount, filesystem) = announcing().await;
-    filesystem.forget(mount.mkdir("/d/new@eph").await.unwrap().attributes.ino.0, 1);
+    filesystem.forget(mount.mkdir("/d/new@eph").await.unwrap().inode(), 1);
     miss(&mount, &filesystem);
     mount.tree.delete("/d/new");
     let last = replay_all(&filesystem).await.pop().map(|(_, action)| action);
@@ -627,7 +627,7 @@ async fn a_full_queue_does_not_hide_the_deletion_of_a_name_that_was_recreated_wi
     filesystem.cache.announcer().changes.limits.all = 0;
     miss(&mount, &filesystem);
     mount.tree.delete("/d/directory");
-    filesystem.forget(mount.mkdir("/d/directory@eph").await.unwrap().attributes.ino.0, 1);
+    filesystem.forget(mount.mkdir("/d/directory@eph").await.unwrap().inode(), 1);
     mount.tree.delete("/d/directory");
     filesystem.cache.announcer().changes.limits = Default::default();
     assert_eq!(found(&filesystem).await, ["/d/directory"]);

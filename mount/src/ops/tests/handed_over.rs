@@ -35,7 +35,7 @@ fn the_lock_of_a_process_that_has_ended_is_released() {
     let mut holder = std::process::Command::new("sleep").arg("60").spawn().unwrap();
     let (tree, saved) = process(async {
         let (mount, name) = (Mount::new(), format!("lock@pid={}", holder.id()));
-        let caller = Caller { thread: std::process::id(), ..ROOT_USER };
+        let caller = Caller { thread: ThreadId::main_of(std::process::id()), ..ROOT_USER };
         mount.filesystem.mkdir(caller, ROOT, name.as_ref(), 0o755).await.unwrap();
         (mount.tree, take_over::save(&mount.filesystem, 0).unwrap())
     });
@@ -70,7 +70,7 @@ fn a_contender_that_the_state_lacks_is_deleted_after_an_outage() {
 async fn a_successor_knows_all_about_a_lock() {
     let mount = Mount::new();
     let fs = &mount.filesystem;
-    let caller = Caller { thread: std::process::id(), ..ROOT_USER };
+    let caller = Caller { thread: ThreadId::main_of(std::process::id()), ..ROOT_USER };
     fs.symlink(caller, ROOT, "link@eph".as_ref(), "target".into()).await.unwrap();
     let lock = fs.locks.registry().at("/link").next().unwrap().clone();
     // No ancestor of the holder, so that it cannot be derived from them.

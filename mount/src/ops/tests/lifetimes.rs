@@ -77,7 +77,7 @@ async fn a_znode_with_a_lost_reply_is_found_and_deleted_later() {
         for lost in [TestTree::lose_reply, TestTree::lose_request] {
             lost(&mount.tree, OpCode::Create2);
             let (entry, opened) = mount.create(name, EXCLUSIVE).await.unwrap();
-            let path = mount.filesystem.cache.inode(entry.attributes.ino.0).unwrap().path;
+            let path = mount.filesystem.cache.inode(entry.inode()).unwrap().path;
             assert_eq!(mount.tree.stat(&path).unwrap().ephemeral_owner, OURS, "{path}");
             mount.close(opened.handle).await.unwrap();
             assert_eq!(mount.tree.stat(&path), None, "{path}");
@@ -95,7 +95,7 @@ async fn a_znode_with_a_lost_reply_is_found_and_deleted_later() {
 #[tokio::test]
 async fn a_znode_is_deleted_with_its_process() {
     let mount = Mount::with(|options| options.default_umask = 0);
-    let thread = nix::unistd::gettid().as_raw() as u32;
+    let thread = ThreadId(nix::unistd::gettid().as_raw() as u32);
     let caller = Caller { thread, ..ROOT_USER };
     for made in ["/lock", "/other"] {
         let mut process = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
@@ -132,7 +132,7 @@ async fn only_an_open_makes_an_open_file() {
 #[tokio::test]
 async fn a_znode_is_deleted_if_its_process_ends_during_creation() {
     let mount = Mount::new();
-    let thread = nix::unistd::gettid().as_raw() as u32;
+    let thread = ThreadId(nix::unistd::gettid().as_raw() as u32);
     let caller = Caller { thread, ..ROOT_USER };
     let mut process = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
     let name = format!("lock@pid={}", process.id());
@@ -258,12 +258,13 @@ async fn taking_losing_and_ending_a_lock_each_begin_a_generation() {
 async fn only_with_nofence_a_change_continues_after_the_session_of_its_lock() {
     for fence in [true, false] {
         let (mount, thread) = (Mount::with(|options| options.fence = fence), std::process::id());
-        let (fs, holder) = (&mount.filesystem, Caller { thread, ..ROOT_USER });
+        let (fs, holder) =
+            (&mount.filesystem, Caller { thread: ThreadId::main_of(thread), ..ROOT_USER });
         fs.mkdir(holder, ROOT, format!("lock@pid={thread}").as_ref(), 0o755).await.unwrap();
         let change = async {
             mount.tree.renew_session(SessionId(0x33));
             fs.tree.check_binding().await
         };
-        assert_eq!(fs.locks.guard(thread, None, change).await.is_ok(), !fence);
+        assert_eq!(fs.locks.guard(ThreadId::main_of(thread), None, change).await.is_ok(), !fence);
     }
 }

@@ -8,14 +8,14 @@ use super::*;
 use crate::ops::lock_znode::end_with;
 use crate::tree::in_memory::THEIRS;
 
-pub(super) async fn open(mount: &Mount) -> (LockKey, u64) {
+pub(super) async fn open(mount: &Mount) -> (LockKey, HandleNo) {
     let (entry, opened) = mount.create("/f", libc::O_RDWR).await.unwrap();
-    (LockKey { inode: entry.attributes.ino.0, owner: opened.handle }, opened.handle)
+    (LockKey { inode: entry.inode(), owner: opened.handle.0 }, opened.handle)
 }
 
 pub(super) async fn lock(
     mount: &Mount,
-    (key, handle): (LockKey, u64),
+    (key, handle): (LockKey, HandleNo),
     mode: LockMode,
 ) -> Result<(), Errno> {
     let request = LockRequest {
@@ -84,7 +84,8 @@ async fn holding() -> (Mount, Caller) {
 async fn holding_on(mount: Mount) -> (Mount, Caller) {
     let thread = std::process::id();
     mount.tree.create("/d", None);
-    let (caller, name) = (Caller { thread, ..ROOT_USER }, format!("lock@pid={thread}"));
+    let (caller, name) =
+        (Caller { thread: ThreadId::main_of(thread), ..ROOT_USER }, format!("lock@pid={thread}"));
     mount.filesystem.mkdir(caller, mount.inode("/d").await, name.as_ref(), 0o755).await.unwrap();
     (mount, caller)
 }
@@ -125,7 +126,7 @@ async fn data_that_has_timed_out_does_not_arrive_after_the_end_of_its_lock() {
         let state = mount.open("/state", libc::O_WRONLY | libc::O_TRUNC).await.unwrap();
         mount.write(state, 0, "late").await.unwrap();
         // No process has a descriptor by which it could be recognized as the holder.
-        let mut fences = fs.committer.fences_of(0).await;
+        let mut fences = fs.committer.fences_of(ThreadId(0)).await;
         fences.all.extend(fs.locks.registry().of_file_lock(key).map(|it| it.fence.clone()));
         fs.committer.set_fences(&fs.files.get(state).unwrap(), fences);
         mount.tree.time_out(OpCode::SetData);
@@ -208,7 +209,7 @@ async fn a_miss_that_only_the_kernel_sees_is_not_a_cleanup() {
         let acl = znodefs::metadata::as_lock_area(&Acl::open(), &Default::default());
         mount.tree.create_with("/run", None, CreateMode::Persistent, acl);
         let (fs, area) = (&mount.filesystem, mount.inode("/run").await);
-        let holder = Caller { thread: std::process::id(), ..ROOT_USER };
+        let holder = Caller { thread: ThreadId::main_of(std::process::id()), ..ROOT_USER };
         let [lock, inner] =
             ["l", "inner"].map(|it| format!("{it}@pid={},container", holder.thread));
         fs.mkdir(holder, area, lock.as_ref(), 0o755).await.unwrap();
@@ -230,7 +231,8 @@ async fn a_lock_is_an_obstacle_until_its_unlock_or_close() {
     let (holder, handle) = open(&mount).await;
     let (range, mode) = ((0, 9), LockMode::Exclusive);
     let key = LockKey { owner: holder.owner + 1, ..holder };
-    let other = LockRequest { key, handle, range, mode, process: 0, waiting: None };
+    let other =
+        LockRequest { key, handle, range, mode, process: 0, waiting: None, is_flock: false };
     for end in [Call::Unlock(holder, handle, range), Call::Flush(holder, handle)] {
         lock(&mount, (holder, handle), mode).await.unwrap();
         assert!(fs.obstacle(other).await.unwrap().is_some());

@@ -56,7 +56,7 @@ async fn a_removed_directory_is_opened_only_by_the_estale_retry_of_a_refused_cal
     let inode = mount.inode("/d").await;
     mount.tree.delete("/d");
     assert_eq!(fs.getattr(inode).await.unwrap().nlink, 0);
-    let caller = Caller { thread: 1 << 29, ..ROOT_USER };
+    let caller = Caller { thread: ThreadId(1 << 29), ..ROOT_USER };
     for _call in 0..2 {
         assert_eq!(fs.opendir(caller, inode).await.map(drop), Err(Errno::ESTALE));
         assert_eq!(fs.opendir(caller, inode).await.map(drop), Ok(()));

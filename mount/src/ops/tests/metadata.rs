@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::*;
 
-const BOB: Caller = Caller { uid: 1000, gid: 1000, thread: 0 };
+const BOB: Caller = Caller { uid: 1000, gid: 1000, thread: ThreadId(0) };
 
 fn at(seconds: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(seconds)
@@ -73,7 +73,7 @@ async fn files_belong_to_their_creator() {
     let name = OsStr::new("d");
     let made = mount.filesystem.mkdir(BOB, ROOT, name, 0o700).await.unwrap();
     assert_eq!((made.attributes.uid, made.attributes.gid), (1000, 1000));
-    let inode = made.attributes.ino.0;
+    let inode = made.inode();
     let mode = AttributeChange { mode: Some(0o750), ..AttributeChange::default() };
     let changed = mount.filesystem.setattr(BOB, inode, None, mode).await.unwrap();
     assert_eq!((changed.uid, changed.perm), (1000, 0o750));
@@ -110,7 +110,7 @@ async fn a_symbolic_link_is_a_znode_with_its_target_as_data() {
     assert_eq!(made.attributes.kind, FileType::Symlink);
     assert_eq!(mount.tree.data("/current").as_deref(), Some("releases/1"));
     mount.tree.set("/current", "releases/2");
-    let target = mount.filesystem.readlink(made.attributes.ino.0).await.unwrap();
+    let target = mount.filesystem.readlink(made.inode()).await.unwrap();
     assert_eq!(target, "releases/2");
     // Like ln -sfn.
     mount.filesystem.symlink(ROOT_USER, ROOT, OsStr::new("t"), "3".into()).await.unwrap();

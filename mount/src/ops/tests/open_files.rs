@@ -7,7 +7,7 @@ use super::*;
 use crate::cache::Outcome;
 
 /// Returns a descriptor of `/f` whose next read from the start asks the servers.
-async fn read_to_the_end(flags: i32) -> (Mount, u64) {
+async fn read_to_the_end(flags: i32) -> (Mount, HandleNo) {
     let mount = Mount::new();
     mount.tree.create("/f", Some("old"));
     let handle = mount.open("/f", flags).await.unwrap();
@@ -58,7 +58,7 @@ async fn a_removed_file_opens_only_if_its_value_was_read() {
         mount.tree.delete("/f");
         fs.cache.lock().record(Outcome::Gone(inode));
         let requests = CacheableRequests::new(fs.clone());
-        let open = || requests.open(Caller { thread: 1 << 29, ..ROOT_USER }, inode, 0);
+        let open = || requests.open(Caller { thread: ThreadId(1 << 29), ..ROOT_USER }, inode, 0);
         assert_eq!(open().await, Err(Errno::ESTALE), "the kernel must repeat it");
         if was_read {
             assert_eq!(mount.read(open().await.unwrap().handle, 0).await, "old");
@@ -70,7 +70,7 @@ async fn a_removed_file_opens_only_if_its_value_was_read() {
 
 /// Appends a line to `/log`, and returns once another client's `change` has raced with the interim
 /// commit.
-async fn append_during(flags: i32, change: fn(&TestTree)) -> (Mount, u64) {
+async fn append_during(flags: i32, change: fn(&TestTree)) -> (Mount, HandleNo) {
     let mount = Mount::new();
     mount.tree.create("/log", Some("a\n"));
     let handle = mount.open("/log", flags | libc::O_APPEND).await.unwrap();
@@ -138,7 +138,7 @@ async fn a_retried_open_that_cannot_prepare_itself_still_finds_the_new_file() {
     for (request, flags) in [(OpCode::Sync, libc::O_RDWR), (OpCode::GetData, libc::O_RDONLY)] {
         let mount = Mount::new();
         let requests = CacheableRequests::new(mount.filesystem.clone());
-        let caller = Caller { thread: 1 << 29, ..ROOT_USER };
+        let caller = Caller { thread: ThreadId(1 << 29), ..ROOT_USER };
         mount.tree.create("/f", Some("old"));
         let old = mount.inode("/f").await;
         mount.tree.delete("/f");
@@ -147,7 +147,7 @@ async fn a_retried_open_that_cannot_prepare_itself_still_finds_the_new_file() {
         mount.tree.time_out(request);
         let found = requests.lookup(caller, (ROOT, OsStr::new("f"))).await;
         let Ok(LookupOutcome::Found(new, _)) = found else { panic!("no entry") };
-        let opened = requests.open(caller, new.attributes.ino.0, flags).await.unwrap();
+        let opened = requests.open(caller, new.inode(), flags).await.unwrap();
         assert_eq!(mount.read(opened.handle, 0).await, "new");
     }
 }

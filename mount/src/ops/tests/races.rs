@@ -13,7 +13,7 @@ fn before_1970() -> SystemTime {
 }
 
 /// Does what `cp -p` does before it closes `/f`.
-async fn begin_a_copy(mount: &Mount) -> u64 {
+async fn begin_a_copy(mount: &Mount) -> HandleNo {
     let handle = mount.create("/f", libc::O_WRONLY | libc::O_EXCL).await.unwrap().1.handle;
     mount.write(handle, 0, "copy").await.unwrap();
     let (atime, mtime) = (Some(TimeOrNow::Now), Some(TimeOrNow::SpecificTime(before_1970())));

@@ -9,7 +9,7 @@ fn bob() -> Mount {
     Mount::with(|options| options.identities = vec![("digest".into(), "bob:x=".into())])
 }
 
-async fn create_read_only(mount: &Mount, name: &str) -> u64 {
+async fn create_read_only(mount: &Mount, name: &str) -> HandleNo {
     let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL;
     let name = OsStr::new(name);
     mount.filesystem.create(ROOT_USER, ROOT, name, 0o444, flags).await.unwrap().1.handle
@@ -69,7 +69,7 @@ async fn an_acl_restricted_by_another_client_is_kept() {
 async fn writes_before_a_chmod_are_committed_first() {
     let mount = bob();
     mount.tree.create("/f", Some(""));
-    let thread = nix::unistd::gettid().as_raw() as u32;
+    let thread = ThreadId(nix::unistd::gettid().as_raw() as u32);
     let caller = Caller { thread, ..ROOT_USER };
     let inode = mount.inode("/f").await;
     let handle = mount.filesystem.open(caller, inode, libc::O_WRONLY).await.unwrap().handle;

@@ -10,14 +10,14 @@ use super::*;
 use crate::tree::Service;
 
 /// A caller in the mount's PID namespace, whose system call cannot be seen.
-const UNTRACED: Caller = Caller { thread: 1 << 29, ..ROOT_USER };
+const UNTRACED: Caller = Caller { thread: ThreadId(1 << 29), ..ROOT_USER };
 
-async fn ask(fs: &Filesystem, caller: Caller, inode: u64, call: Call) -> Result<(), Errno> {
+async fn ask(fs: &Filesystem, caller: Caller, inode: InodeNo, call: Call) -> Result<(), Errno> {
     fs.call(caller, inode, call).await.map(drop)
 }
 
 /// Renames a znode as another client, and returns the inode of the source.
-async fn move_elsewhere(mount: &Mount, from: &str, to: &str) -> u64 {
+async fn move_elsewhere(mount: &Mount, from: &str, to: &str) -> InodeNo {
     let (inode, filesystem) = (mount.inode(from).await, &mount.filesystem);
     let data = mount.tree.data(from).map(Into::into);
     let create = CreateRequest::new(to, data, Acl::open(), CreateMode::Persistent, 0);

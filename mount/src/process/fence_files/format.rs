@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::caller::processes;
+use crate::kernel::{InodeNo, ThreadId};
 use crate::locks::{holder, registry, table};
 
 const FORMAT: u32 = 1;
@@ -73,7 +74,7 @@ pub(super) fn encode(lock: &registry::Lock) -> Vec<u8> {
         path: lock.path.clone(),
         holder: Holder::of(&lock.holder),
         since: lock.since,
-        handles: lock.handles.clone(),
+        handles: lock.handles.iter().map(|handle| handle.0).collect(),
         kind: LockKind::of(&lock.kind),
     };
     bincode::serde::encode_to_vec(file, bincode::config::standard()).expect("plain data")
@@ -118,7 +119,7 @@ impl LockKind {
     fn of(kind: &registry::LockKind) -> LockKind {
         match kind {
             registry::LockKind::File(key, range) => {
-                LockKind::File { inode: key.inode, owner: key.owner, range: *range }
+                LockKind::File { inode: key.inode.0, owner: key.owner, range: *range }
             }
             registry::LockKind::Znode(znode) => LockKind::Znode {
                 requested: znode.requested.clone(),
@@ -133,7 +134,7 @@ impl LockKind {
     fn load(self) -> registry::LockKind {
         match self {
             LockKind::File { inode, owner, range } => {
-                registry::LockKind::File(table::LockKey { inode, owner }, range)
+                registry::LockKind::File(table::LockKey { inode: InodeNo(inode), owner }, range)
             }
             LockKind::Znode { requested, czxid, process, is_directory, excludes } => {
                 registry::LockKind::Znode(registry::LockZnode {
@@ -163,11 +164,15 @@ impl LockedFile {
 
 impl Opening {
     fn of(processes::Opening { inode, thread, time }: processes::Opening) -> Opening {
-        Opening { inode, thread, time }
+        Opening { inode: inode.0, thread: thread.0, time }
     }
 
     fn load(self) -> processes::Opening {
-        processes::Opening { inode: self.inode, thread: self.thread, time: self.time }
+        processes::Opening {
+            inode: InodeNo(self.inode),
+            thread: ThreadId(self.thread),
+            time: self.time,
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 
 use fuser::{Errno, FileType, TimeOrNow};
-use znodefs_mount::harness::{AttributeChange, Caller, LookupOutcome, ROOT, RenameKind};
+use znodefs_mount::harness::{AttributeChange, Caller, InodeNo, LookupOutcome, ROOT, RenameKind};
 
 use super::{EntryEvent, Machine, NEVER, Name, OpenFile, Origin, split};
 
@@ -67,7 +67,7 @@ impl Machine {
     async fn set_attributes(
         &self,
         caller: Caller,
-        inode: u64,
+        inode: InodeNo,
         change: AttributeChange,
     ) -> Result<(), Errno> {
         self.filesystem().cacheable.setattr(caller, inode, change).await?;
@@ -183,7 +183,7 @@ impl Machine {
     }
 
     /// Completes a rename.
-    pub(super) fn move_name(&self, inode: u64, from: (u64, &str), to: (u64, &str)) {
+    pub(super) fn move_name(&self, inode: InodeNo, from: (InodeNo, &str), to: (InodeNo, &str)) {
         let ((parent, name), (new_parent, new_name)) = (from, to);
         {
             let caches = &mut *self.caches.lock();

@@ -2,7 +2,7 @@
 
 use fuser::Errno;
 use tokio::sync::mpsc;
-use znodefs_mount::harness::Caller;
+use znodefs_mount::harness::{Caller, InodeNo};
 
 use super::{Machine, OpenFile, Origin};
 
@@ -25,7 +25,7 @@ pub enum EntryEvent {
 
 impl Machine {
     /// Watches a directory, and returns the inode for [`Machine::take_recorded`].
-    pub async fn record(&self, caller: Caller, path: &str) -> Result<u64, Errno> {
+    pub async fn record(&self, caller: Caller, path: &str) -> Result<InodeNo, Errno> {
         let mut held = self.held();
         let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
         self.caches.lock().recorded.insert(inode, Vec::new());
@@ -34,11 +34,11 @@ impl Machine {
         Ok(inode)
     }
 
-    pub fn take_recorded(&self, directory: u64) -> Vec<(EntryEvent, String)> {
+    pub fn take_recorded(&self, directory: InodeNo) -> Vec<(EntryEvent, String)> {
         self.caches.lock().recorded.get_mut(&directory).map(std::mem::take).unwrap_or_default()
     }
 
-    pub(super) fn notify_entry(&self, directory: u64, event: EntryEvent, name: &str) {
+    pub(super) fn notify_entry(&self, directory: InodeNo, event: EntryEvent, name: &str) {
         if let Some(recorded) = self.caches.lock().recorded.get_mut(&directory) {
             recorded.push((event, name.into()));
         }
@@ -60,7 +60,7 @@ impl Machine {
         Ok(receiver)
     }
 
-    pub(super) fn notify(&self, inode: u64, event: FileEvent) {
+    pub(super) fn notify(&self, inode: InodeNo, event: FileEvent) {
         if let Some(watcher) = self.caches.lock().file_watchers.get(&(inode, event)) {
             // The watcher may have ended.
             let _ = watcher.send(());

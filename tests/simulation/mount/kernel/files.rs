@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering;
 
 use fuser::{Errno, FileAttr, FileType};
 use znodefs::recipe::LockMode;
-use znodefs_mount::harness::{Caller, LockKey, LockRequest, Processes, take_over};
+use znodefs_mount::harness::{
+    Caller, HandleNo, InodeNo, LockKey, LockRequest, Processes, ThreadId, take_over,
+};
 
 use super::{EntryEvent, FileEvent, Held, Machine, Origin, split};
 use crate::mount::mutations::Mutation;
@@ -22,8 +24,8 @@ pub struct ReadFile {
 
 /// An open file, which holds its inode.
 pub struct OpenFile<'a> {
-    pub(super) handle: u64,
-    pub(super) inode: u64,
+    pub(super) handle: HandleNo,
+    pub(super) inode: InodeNo,
     _held: Held<'a>,
 }
 
@@ -32,7 +34,7 @@ const WHOLE_FILE: (u64, u64) = (0, i64::MAX as u64);
 impl OpenFile<'_> {
     /// As for flock(2), the open file owns the lock.
     fn lock_key(&self) -> LockKey {
-        LockKey { inode: self.inode, owner: self.handle }
+        LockKey { inode: self.inode, owner: self.handle.0 }
     }
 }
 
@@ -49,9 +51,9 @@ impl Machine {
             _ => mode,
         };
         // Thread 0 gets no signals.
-        let (key, handle, waiting) = (file.lock_key(), file.handle, waits.then_some(0));
-        let process = if self.processes.is_thread_of(caller.thread, caller.thread) {
-            caller.thread
+        let (key, handle, waiting) = (file.lock_key(), file.handle, waits.then_some(ThreadId(0)));
+        let process = if self.processes.is_thread_of(caller.thread.as_pid(), caller.thread) {
+            caller.thread.as_pid()
         } else {
             0
         };
@@ -107,7 +109,8 @@ impl Machine {
         file: &OpenFile<'_>,
         text: &str,
     ) -> Result<(), Errno> {
-        let thread = if self.mutation == Some(Mutation::HideWriters) { 0 } else { caller.thread };
+        let thread =
+            if self.mutation == Some(Mutation::HideWriters) { ThreadId(0) } else { caller.thread };
         self.filesystem()
             .write_as(Caller { thread, ..caller }, file.handle, 0, text.as_bytes(), true)
             .await
@@ -205,7 +208,7 @@ impl Machine {
     async fn read_at(
         &self,
         caller: Caller,
-        handle: u64,
+        handle: HandleNo,
         offset: u64,
         length: usize,
     ) -> Result<bytes::Bytes, Errno> {
@@ -275,10 +278,10 @@ impl Machine {
     async fn create(
         &self,
         caller: Caller,
-        parent: u64,
+        parent: InodeNo,
         name: &str,
         flags: i32,
-    ) -> Result<(u64, u64), Errno> {
+    ) -> Result<(HandleNo, InodeNo), Errno> {
         let version = self.caches.lock().version;
         let place = (parent, OsStr::new(name));
         let created = self.filesystem().cacheable.create(caller, place, 0o644, flags).await;

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::{Errno, FileType};
-use znodefs_mount::harness::{Forget, Kernel, ReplayAction, ReplayCommand, ReplayError, Waiting};
+use znodefs_mount::harness::{
+    Forget, InodeNo, Kernel, ReplayAction, ReplayCommand, ReplayError, Waiting,
+};
 
 use super::{EntryEvent, FileEvent, Machine, NEVER, Origin};
 use crate::mount::mutations::Mutation;
@@ -82,7 +84,7 @@ impl Machine {
     }
 
     /// rename(2) by the helper.
-    async fn repeat_rename(&self, from: (u64, &str), to: (u64, &str)) -> Result<(), Errno> {
+    async fn repeat_rename(&self, from: (InodeNo, &str), to: (InodeNo, &str)) -> Result<(), Errno> {
         let (mut held, by) = (self.held(), Origin::Helper);
         let _first = self.lock_of(from.0.min(to.0)).write_owned().await;
         let _second = if from.0 == to.0 {
@@ -102,7 +104,7 @@ impl Machine {
     }
 
     /// ftruncate(2) by the helper.
-    fn resize(&self, inode: u64, parent: u64, name: &str) -> Result<(), Errno> {
+    fn resize(&self, inode: InodeNo, parent: InodeNo, name: &str) -> Result<(), Errno> {
         let attributes = self.filesystem().replayed_attributes(inode)?;
         if let Some(known) = self.caches.lock().inodes.get_mut(&inode) {
             known.attributes = attributes;
@@ -136,7 +138,7 @@ impl Kernel for Notified {
         Ok(())
     }
 
-    fn expire_names(&self, directory: u64, names: Vec<String>) -> Waiting<()> {
+    fn expire_names(&self, directory: InodeNo, names: Vec<String>) -> Waiting<()> {
         let machine = self.0.clone();
         Box::pin(async move {
             let delay = machine.random.pick(&[50, 50, 50, 5000]);
@@ -151,7 +153,7 @@ impl Kernel for Notified {
         })
     }
 
-    fn drop_name(&self, directory: u64, name: &str) -> Waiting<()> {
+    fn drop_name(&self, directory: InodeNo, name: &str) -> Waiting<()> {
         let (machine, name) = (self.0.clone(), name.to_string());
         Box::pin(async move {
             let lock = machine.lock_of(directory);
@@ -161,7 +163,7 @@ impl Kernel for Notified {
         })
     }
 
-    fn prune(&self, inodes: Vec<u64>) -> Waiting<bool> {
+    fn prune(&self, inodes: Vec<InodeNo>) -> Waiting<bool> {
         let machine = self.0.clone();
         Box::pin(async move {
             machine.clock.sleep_us(machine.random.around(100)).await;

@@ -12,8 +12,8 @@ use znodefs::recipe::EventHub;
 use znodefs::wire::Request;
 use znodefs::{SessionId, Zxid};
 use znodefs_mount::harness::{
-    self, CacheableRequests, Filesystem, Forget, Kernel, PendingReply, ReplayCommand, ReplayError,
-    Timer, Waiting, replayer, take_over,
+    self, CacheableRequests, Filesystem, Forget, InodeNo, Kernel, PendingReply, ReplayCommand,
+    ReplayError, Timer, Waiting, replayer, take_over,
 };
 use znodefs_mount::{EventStream, MountOptions, Service};
 
@@ -203,15 +203,15 @@ impl Kernel for Surroundings {
         if self.has_ended.load(Ordering::Relaxed) { Ok(()) } else { self.kernel.forget(what) }
     }
 
-    fn expire_names(&self, directory: u64, names: Vec<String>) -> Waiting<()> {
+    fn expire_names(&self, directory: InodeNo, names: Vec<String>) -> Waiting<()> {
         self.while_alive(|| self.kernel.expire_names(directory, names))
     }
 
-    fn drop_name(&self, directory: u64, name: &str) -> Waiting<()> {
+    fn drop_name(&self, directory: InodeNo, name: &str) -> Waiting<()> {
         self.while_alive(|| self.kernel.drop_name(directory, name))
     }
 
-    fn prune(&self, inodes: Vec<u64>) -> Waiting<bool> {
+    fn prune(&self, inodes: Vec<InodeNo>) -> Waiting<bool> {
         self.while_alive(|| self.kernel.prune(inodes))
     }
 

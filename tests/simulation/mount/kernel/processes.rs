@@ -8,17 +8,18 @@ use fuser::Errno;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use znodefs_mount::harness::{
-    Caller, Opening, ProcessId, Processes, Signals, TICK, Timer, Waiting,
+    Caller, HandleNo, InodeNo, Opening, ProcessId, Processes, Signals, TICK, ThreadId, Timer,
+    Waiting,
 };
 
 use crate::mount::clock::VirtualClock;
 use crate::mount::mutations::Mutation;
 
 /// The parent of orphans. PIDs from here on are outside the range that Linux uses.
-pub const INIT: Caller = Caller { uid: 0, gid: 0, thread: 1 << 29 };
+pub const INIT: Caller = Caller { uid: 0, gid: 0, thread: ThreadId(1 << 29) };
 
 /// A caller in another PID namespace.
-pub const INVISIBLE: Caller = Caller { thread: 0, ..INIT };
+pub const INVISIBLE: Caller = Caller { thread: ThreadId(0), ..INIT };
 
 /// The threads of the other programs are processes that have neither parents nor an end.
 const PIDS_END: u32 = 1 << 30;
@@ -28,7 +29,7 @@ struct Process {
     started: Duration,
     parent: Option<u32>,
     /// The inode of each open file, by its handle.
-    files: BTreeMap<u64, u64>,
+    files: BTreeMap<HandleNo, InodeNo>,
     /// The name that it is removing.
     removing: Option<String>,
     /// Whether it is closing its files at exit.
@@ -43,17 +44,17 @@ pub struct ProcessTree {
     /// Added to the clock, so that no two events have the same time.
     ahead: Mutex<Duration>,
     /// The threads in a call with a path, and whether the kernel is repeating it.
-    path_calls: Mutex<BTreeMap<u32, bool>>,
+    path_calls: Mutex<BTreeMap<ThreadId, bool>>,
     /// The threads in mkdir(2).
-    creating: Mutex<BTreeSet<u32>>,
+    creating: Mutex<BTreeSet<ThreadId>>,
     /// The threads in a call with a path that changes nothing.
-    reading: Mutex<BTreeSet<u32>>,
+    reading: Mutex<BTreeSet<ThreadId>>,
     mutation: Option<Mutation>,
 }
 
 impl ProcessTree {
     pub fn new(clock: std::sync::Arc<VirtualClock>, mutation: Option<Mutation>) -> ProcessTree {
-        let running = Mutex::new(BTreeMap::from([(INIT.thread, Process::default())]));
+        let running = Mutex::new(BTreeMap::from([(INIT.thread.0, Process::default())]));
         ProcessTree {
             clock,
             running,
@@ -71,40 +72,40 @@ impl ProcessTree {
         let started = self.now();
         *self.ahead.lock() += TICK;
         let mut running = self.running.lock();
-        let pid = (INIT.thread..).find(|pid| !running.contains_key(pid)).expect("a free PID");
-        let files = running[&parent.thread].files.clone();
+        let pid = (INIT.thread.0..).find(|pid| !running.contains_key(pid)).expect("a free PID");
+        let files = running[&parent.thread.0].files.clone();
         running.insert(
             pid,
-            Process { started, parent: Some(parent.thread), files, ..Process::default() },
+            Process { started, parent: Some(parent.thread.0), files, ..Process::default() },
         );
-        Caller { thread: pid, ..parent }
+        Caller { thread: ThreadId(pid), ..parent }
     }
 
     pub fn begin_exit(&self, process: Caller) {
         let mut running = self.running.lock();
-        let process = running.get_mut(&process.thread).expect("a running process");
+        let process = running.get_mut(&process.thread.0).expect("a running process");
         process.is_exiting = true;
         process.files.clear();
     }
 
     pub fn exit(&self, process: Caller) {
         let mut running = self.running.lock();
-        running.remove(&process.thread);
-        for child in running.values_mut().filter(|other| other.parent == Some(process.thread)) {
-            child.parent = Some(INIT.thread);
+        running.remove(&process.thread.0);
+        for child in running.values_mut().filter(|other| other.parent == Some(process.thread.0)) {
+            child.parent = Some(INIT.thread.0);
         }
     }
 
     /// Records that a process has opened the file of an inode, or closed it.
-    pub fn note_file(&self, process: Caller, handle: u64, inode: Option<u64>) {
-        if let Some(Process { files, .. }) = self.running.lock().get_mut(&process.thread) {
+    pub fn note_file(&self, process: Caller, handle: HandleNo, inode: Option<InodeNo>) {
+        if let Some(Process { files, .. }) = self.running.lock().get_mut(&process.thread.0) {
             files.remove(&handle);
             files.extend(inode.map(|inode| (handle, inode)));
         }
     }
 
     pub fn note_removing(&self, process: Caller, name: Option<&str>) {
-        if let Some(process) = self.running.lock().get_mut(&process.thread) {
+        if let Some(process) = self.running.lock().get_mut(&process.thread.0) {
             process.removing = name.map(str::to_string);
         }
     }
@@ -164,8 +165,8 @@ impl ProcessTree {
 }
 
 impl Signals for ProcessTree {
-    fn killed(&self, thread: u32) -> Waiting<()> {
-        if self.running.lock().get(&thread).is_some_and(|it| it.is_exiting) {
+    fn killed(&self, thread: ThreadId) -> Waiting<()> {
+        if self.running.lock().get(&thread.0).is_some_and(|it| it.is_exiting) {
             self.clock.sleep(Duration::from_secs(1))
         } else {
             Box::pin(std::future::pending())
@@ -184,16 +185,16 @@ impl Processes for ProcessTree {
         self.clock.now() + *ahead
     }
 
-    fn is_thread_of(&self, pid: u32, thread: u32) -> bool {
-        pid == thread && self.running.lock().contains_key(&pid)
+    fn is_thread_of(&self, pid: u32, thread: ThreadId) -> bool {
+        pid == thread.0 && self.running.lock().contains_key(&pid)
     }
 
-    fn lineage(&self, thread: u32) -> Vec<ProcessId> {
+    fn lineage(&self, thread: ThreadId) -> Vec<ProcessId> {
         let parent = |pid: &u32| self.running.lock().get(pid)?.parent;
         let lineage =
-            std::iter::successors(Some(thread), parent).filter_map(|pid| self.identify(pid));
+            std::iter::successors(Some(thread.0), parent).filter_map(|pid| self.identify(pid));
         match self.mutation {
-            Some(Mutation::ConfuseProcesses) if thread < PIDS_END => {
+            Some(Mutation::ConfuseProcesses) if thread.0 < PIDS_END => {
                 lineage.chain(self.all()).collect()
             }
             _ => lineage.collect(),
@@ -225,34 +226,34 @@ impl Processes for ProcessTree {
             let files = running.get(&pid).into_iter().flat_map(|process: &Process| &process.files);
             files.filter(|(_, inode)| **inode == file.inode).map(|(handle, _)| *handle).collect()
         };
-        let openers: BTreeSet<u64> = handles(file.thread);
+        let openers: BTreeSet<HandleNo> = handles(file.thread.0);
         !openers.is_empty() && openers.is_disjoint(&handles(process.pid))
     }
 
-    fn wants_process_lock(&self, _: u32) -> bool {
+    fn wants_process_lock(&self, _: ThreadId) -> bool {
         false
     }
 
-    fn has_path_argument(&self, thread: u32) -> bool {
+    fn has_path_argument(&self, thread: ThreadId) -> bool {
         self.mutation != Some(Mutation::UseLostNames)
             && self.path_calls.lock().contains_key(&thread)
     }
 
-    fn only_creates(&self, thread: u32) -> Option<bool> {
-        let is_seen = thread != 0 && self.path_calls.lock().contains_key(&thread);
+    fn only_creates(&self, thread: ThreadId) -> Option<bool> {
+        let is_seen = thread.0 != 0 && self.path_calls.lock().contains_key(&thread);
         is_seen.then(|| self.creating.lock().contains(&thread))
     }
 
-    fn only_reads(&self, thread: u32) -> bool {
-        thread != 0 && self.reading.lock().contains(&thread)
+    fn only_reads(&self, thread: ThreadId) -> bool {
+        thread.0 != 0 && self.reading.lock().contains(&thread)
     }
 
-    fn is_removing(&self, thread: u32, name: &str) -> bool {
-        self.running.lock().get(&thread).is_some_and(|it| it.removing.as_deref() == Some(name))
+    fn is_removing(&self, thread: ThreadId, name: &str) -> bool {
+        self.running.lock().get(&thread.0).is_some_and(|it| it.removing.as_deref() == Some(name))
     }
 
     fn find(&self, caller: Caller, pid: u32) -> Result<ProcessId, Errno> {
-        self.identify(caller.thread).ok_or(Errno::EPERM)?;
+        self.identify(caller.thread.0).ok_or(Errno::EPERM)?;
         self.identify(pid).ok_or(Errno::ESRCH)
     }
 

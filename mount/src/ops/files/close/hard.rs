@@ -64,7 +64,7 @@ pub(crate) async fn needs_server(
     }
     if file.is_committing() {
         let opener = file.state().opener();
-        return opener == caller.thread || caller.belongs_to(opener);
+        return opener == caller.thread || caller.belongs_to(opener.as_pid());
     }
     fs.committer.classify_close(caller, file).await.decide(file).is_some()
 }

@@ -38,15 +38,15 @@ impl Kernel for SlowKernel {
         Ok(())
     }
 
-    fn expire_names(&self, _: u64, _: Vec<String>) -> Waiting<()> {
+    fn expire_names(&self, _: InodeNo, _: Vec<String>) -> Waiting<()> {
         Box::pin(async {})
     }
 
-    fn drop_name(&self, _: u64, _: &str) -> Waiting<()> {
+    fn drop_name(&self, _: InodeNo, _: &str) -> Waiting<()> {
         Box::pin(async {})
     }
 
-    fn drop_absent_names(&self, _: u64, _: Vec<String>) -> Waiting<()> {
+    fn drop_absent_names(&self, _: InodeNo, _: Vec<String>) -> Waiting<()> {
         self.call("drop")
     }
 
