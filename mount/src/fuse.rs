@@ -1,7 +1,7 @@
 //! The boundary to the kernel and to the client's [`session`]. The [`adapter`] decodes a request
 //! into a [`call`], [`route`] decides once who answers it (the tree, [`status`] or [`replay`]), and
 //! [`reply`] encodes the answer. [`notify`] invalidates the kernel's caches. For a take-over, the
-//! [`gate`] quiesces requests, and [`take_over`] continues in another process. [`sweep`] evicts
+//! [`take_over`] quiesces requests, and continues in another process. [`sweep`] evicts
 //! unused inodes and cached replies. `hard_mount` lets calls outlast an outage, and [`condition`]
 //! describes the mount for monitoring. [`protocol`] negotiates with the kernel.
 
@@ -9,7 +9,6 @@ mod adapter;
 pub(crate) mod call;
 pub(crate) mod condition;
 mod early;
-mod gate;
 mod hard_mount;
 pub(crate) mod interruption;
 mod notify;

@@ -10,11 +10,11 @@ use tokio::sync::futures::Notified;
 use znodefs::client::Operations;
 
 use super::call::{Answer, Call, Space};
-use super::gate::Gate;
 use super::hard_mount::{CallOutcome, History, PendingCall, Waiters};
 use super::interruption::{ProcSignals, Signals};
 use super::reply::Reply;
 use super::status::{self, Status};
+use super::take_over::Gate;
 use super::{page_leases, replay};
 use crate::cache::ROOT;
 use crate::cache::view::sweeps::Sweeper;

@@ -2,6 +2,8 @@
 //! the device, but each request that was read must be answered: the predecessor finishes its calls,
 //! and passes on those that wait for locks.
 
+mod gate;
+
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -15,7 +17,6 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
 use super::call::Call;
-pub(crate) use super::gate::ClosedGate;
 use super::protocol::Protocol;
 use super::reply::Reply;
 use super::{FuseSession, Served};
@@ -24,6 +25,7 @@ use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::system::SystemTimer;
 use crate::ops::Filesystem;
 use crate::ops::saved::{InheritedLocks, SavedFilesystem};
+pub(crate) use gate::{ClosedGate, Gate};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedMount {

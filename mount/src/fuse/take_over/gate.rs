@@ -44,19 +44,19 @@ impl Gate {
     }
 
     /// Runs the synchronous start of a call, and marks the FUSE thread as busy meanwhile.
-    pub(super) fn occupy(&self, work: impl FnOnce()) {
+    pub(in crate::fuse) fn occupy(&self, work: impl FnOnce()) {
         self.steps.fetch_add(1, Ordering::Relaxed);
         work();
         self.steps.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns a sequence number of the request that the FUSE thread is busy with, if any.
-    pub(super) fn current_request(&self) -> Option<usize> {
+    pub(in crate::fuse) fn current_request(&self) -> Option<usize> {
         Some(self.steps.load(Ordering::Relaxed)).filter(|steps| steps % 2 == 1)
     }
 
     /// Blocks the FUSE thread while a take-over keeps the gate closed.
-    pub(super) fn pass(&self) {
+    pub(in crate::fuse) fn pass(&self) {
         let mut state = self.state.lock();
         while *state != Admission::Open {
             *state = Admission::Closed;
@@ -64,7 +64,7 @@ impl Gate {
         }
     }
 
-    pub(super) fn close(self: &Arc<Self>) -> ClosedGate {
+    pub(in crate::fuse) fn close(self: &Arc<Self>) -> ClosedGate {
         *self.state.lock() = Admission::Closing;
         ClosedGate(self.clone())
     }
