@@ -24,9 +24,7 @@ impl Served {
         let fs = &self.filesystem;
         let status = &self.router.status;
         let mut problems = status.general_problems(fs);
-        if !problems::of_files(fs).is_empty() {
-            problems.push("some files or directories need attention (see @status/problems)".into());
-        }
+        problems.extend(problems::kinds_of_files(fs));
         Condition {
             is_early: self.is_early(),
             has_quorum: fs.tree.has_quorum(),

@@ -43,9 +43,25 @@ pub(super) fn of_cache(fs: &Filesystem) -> Vec<String> {
 
 /// Returns one line for each problem that may name a file.
 pub(super) fn of_files(fs: &Filesystem) -> Vec<String> {
+    by_kind(fs).into_iter().flat_map(|(_, lines)| lines).collect()
+}
+
+/// Returns one line for each kind of the problems [`of_files`], for readers who may not see names.
+pub(super) fn kinds_of_files(fs: &Filesystem) -> Vec<String> {
+    let present = by_kind(fs).into_iter().filter(|(_, lines)| !lines.is_empty());
+    present.map(|(kind, _)| format!("{kind} (see @status/problems)")).collect()
+}
+
+fn by_kind(fs: &Filesystem) -> [(&'static str, Vec<String>); 6] {
     let of_cache = fs.cache.lock().sweeper().problems();
-    let of_locks = [fs.locks.refused_processes(), fs.locks.expired_files(), fs.locks.left_locks()];
-    [of_cache, fs.committer.problems(), of_locks.concat()].concat()
+    [
+        ("the names in use exceed cache_names", of_cache),
+        ("appends to a large file are costly", fs.committer.costly_appends()),
+        ("written data was not stored", fs.committer.recent_losses()),
+        ("a process has lost its lock, and may not write", fs.locks.refused_processes()),
+        ("a file has ended with an expired session", fs.locks.expired_files()),
+        ("a failed call may have left a lock", fs.locks.left_locks()),
+    ]
 }
 
 /// Returns one line for each problem of the connection.

@@ -12,13 +12,16 @@ use crate::files::open_file::Commit;
 use crate::files::rewrites::describe;
 
 impl Committer {
-    /// Describes files with costly appends and recent losses of buffered data, for
-    /// `@status/problems`.
-    pub(crate) fn problems(&self) -> Vec<String> {
+    /// Describes files with costly appends, for `@status/problems`.
+    pub(crate) fn costly_appends(&self) -> Vec<String> {
         let now = self.tree.now();
-        let logs = self.rewrites.lock();
-        let logs = logs.excessive(now).into_iter().map(describe);
-        logs.chain(self.losses.lock().problems(now)).collect()
+        self.rewrites.lock().excessive(now).into_iter().map(describe).collect()
+    }
+
+    /// Describes recent losses of buffered data, for `@status/problems`.
+    pub(crate) fn recent_losses(&self) -> Vec<String> {
+        let now = self.tree.now();
+        self.losses.lock().problems(now).collect()
     }
 
     /// Records that an append sends a value of this length again.
