@@ -3,12 +3,18 @@
 //!
 //! [`walk`] and [`read`] visit a subtree, and [`text`] is the format of [`export`] and
 //! [`import`]. [`acl`], [`locks`], [`mounts`], [`quota`] and [`remove`] serve the commands of those
-//! names, [`rules`] `znode access`, [`sizes`] `znode ls`, and `copy` the console.
+//! names, [`rules`] `znode access`, [`sizes`] `znode ls`, and `copy` the console. [`harm`] says
+//! what a change would harm.
 
 pub mod acl;
 #[cfg(feature = "web")]
 pub mod copy;
 pub mod export;
+#[cfg_attr(
+    not(feature = "web"),
+    expect(dead_code, reason = "only the console asks about every harm")
+)]
+pub mod harm;
 pub mod import;
 pub mod locks;
 pub mod mounts;

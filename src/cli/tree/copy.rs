@@ -9,26 +9,30 @@ use znodefs::{Acl, ErrorCode, path};
 
 use super::acl::is_masked;
 use super::export::read_lasting;
+use super::harm::{self, Harm, Step};
 use super::import::{failure, write};
 use super::read::Znode;
 use super::{if_exists, pipeline};
+use crate::cli::connector::Connector;
 use crate::cli::failure::Failure;
 
 #[must_use]
 pub enum Outcome {
     Done,
-    /// Nothing was changed, because of this [`Plan::objection`].
-    NeedsForce(String),
+    /// Nothing was changed, because the user has not accepted all of these.
+    Harms(Vec<Harm>),
 }
 
 /// Copies the subtree `from` to the new znode `to`, without ephemeral znodes. With `moves`, it
-/// must have none, and is deleted afterwards. The rules in it come along.
+/// must have none, and is deleted afterwards. The rules in it come along. `accepted` has the
+/// [IDs](Harm::id) of the harms that the user accepts.
 pub async fn copy(
     client: &Client,
+    connector: &Connector<'_>,
     from: &str,
     to: &str,
     moves: bool,
-    is_forced: bool,
+    accepted: &[String],
 ) -> Result<Outcome, Failure> {
     if path::is_within(to, from) {
         return Err(Failure::failed(format!("{to}: the target is {from} itself or below it")));
@@ -63,10 +67,15 @@ pub async fn copy(
     if !matches!(plan.changes.get(to), Some(Change::Create { .. })) {
         return Err(Failure::failed(format!("{to}: {}", ErrorCode::NodeExists)));
     }
-    plan.is_forced = is_forced;
-    if let Some(objection) = plan.objection() {
-        return Ok(Outcome::NeedsForce(objection));
+    let mut harms = harm::check(client, connector, Step::Create { path: to, data: None }).await?;
+    harms.extend(plan.objection().map(Harm::NewAccess));
+    if moves {
+        harms.extend(harm::check(client, connector, Step::Remove(from)).await?);
     }
+    if !harm::are_accepted(&harms, accepted) {
+        return Ok(Outcome::Harms(harms));
+    }
+    plan.is_forced = true;
     let incomplete = format!("the copy {to} is incomplete: delete it");
     write(client, &plan, &incomplete, || {}).await?;
     if !moves {

@@ -57,7 +57,7 @@ pub struct Claim {
     /// Where its session is connected from. Only a superuser learns that.
     pub host: Option<String>,
     /// The znode that stands for the claim, and the transaction that created it.
-    znode: String,
+    pub znode: String,
     czxid: Zxid,
 }
 

@@ -95,6 +95,7 @@ impl Console<'_> {
             return Err(Problem::new(StatusCode::FORBIDDEN, message));
         }
         let client = || self.session.client();
+        let connector = &self.connector;
         Ok(Answer::Json(match call {
             Call::Status => self.status().await,
             Call::Ensemble => self.ensemble.report(),
@@ -124,18 +125,11 @@ impl Console<'_> {
             Call::Export { path, acls } => {
                 return reads::export(&client()?, &path, acls).await.map(Answer::Text);
             }
-            Call::Create(creation) => changes::create(&client()?, creation).await?.into(),
-            Call::Set(edit) => changes::set(&client()?, edit).await?.into(),
-            Call::Delete(deletion) => changes::delete(&client()?, deletion).await?.into(),
-            Call::Copy(transfer) => changes::copy(&client()?, transfer).await?.into(),
-            Call::Acl(edit) => {
-                let credentials = self
-                    .connector
-                    .options
-                    .credentials()
-                    .map_err(crate::cli::failure::Failure::from)?;
-                changes::set_acl(&client()?, credentials, edit).await?.into()
-            }
+            Call::Create(new) => changes::create(&client()?, connector, new).await?.into(),
+            Call::Set(edit) => changes::set(&client()?, connector, edit).await?.into(),
+            Call::Delete(old) => changes::delete(&client()?, connector, old).await?.into(),
+            Call::Copy(transfer) => changes::copy(&client()?, connector, transfer).await?.into(),
+            Call::Acl(edit) => changes::set_acl(&client()?, connector, edit).await?.into(),
         }))
     }
 

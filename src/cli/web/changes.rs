@@ -1,4 +1,6 @@
 //! The calls that change znodes. Each says what the user has seen, and fails if that is outdated.
+//! Each also lists the [harms](harm) that the user has `accepted`. If the change has another one,
+//! the call changes nothing, and answers with all of them.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -6,14 +8,18 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use serde::Deserialize;
 use znodefs::client::{Client, Operations};
+use znodefs::recipe::lock::create_parents;
 use znodefs::wire::response::ClientInfo;
-use znodefs::{Acl, CreateMode, Credential, Permissions, Stat, path};
+use znodefs::{Acl, CreateMode, Credential, Permissions, Stat, metadata, path};
 
 use super::problem::Problem;
 use super::reads;
 use crate::cli::arguments::parse_path_below_root;
+use crate::cli::connector::Connector;
+use crate::cli::failure::Failure;
 use crate::cli::tree;
 use crate::cli::tree::copy::Outcome;
+use crate::cli::tree::harm::{self, Harm, Step};
 use crate::cli::tree::remove::remove_subtree;
 
 /// The znodes that servers do not delete.
@@ -27,6 +33,8 @@ pub struct Creation {
     /// Entries such as `world:anyone:r`.
     acl: Vec<String>,
     kind: Kind,
+    #[serde(default)]
+    accepted: Vec<String>,
 }
 
 /// Ephemeral znodes are not offered: they would belong to the console, not to its user.
@@ -46,6 +54,8 @@ pub struct Edit {
     version: i32,
     /// Tells the edited znode from a later one with the same path and version.
     czxid: String,
+    #[serde(default)]
+    accepted: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -54,6 +64,8 @@ pub struct Deletion {
     /// The number that the user has confirmed.
     descendants: i32,
     czxid: Option<String>,
+    #[serde(default)]
+    accepted: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -62,13 +74,11 @@ pub struct Transfer {
     czxid: String,
     target: String,
     moves: bool,
-    /// Whether the user has accepted that hosts gain access.
     #[serde(default)]
-    force: bool,
+    accepted: Vec<String>,
 }
 
 #[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
 pub struct AclEdit {
     path: String,
     czxid: String,
@@ -76,7 +86,7 @@ pub struct AclEdit {
     aversion: i32,
     acl: Vec<String>,
     #[serde(default)]
-    accepts_lockout: bool,
+    accepted: Vec<String>,
 }
 
 fn decode(data: Option<String>) -> Result<Option<Bytes>, Problem> {
@@ -84,9 +94,17 @@ fn decode(data: Option<String>) -> Result<Option<Bytes>, Problem> {
     decoded.map_err(|error| Problem::invalid(format!("invalid base64: {error}")))
 }
 
+fn require_consent(harms: &[Harm], accepted: &[String]) -> Result<(), Problem> {
+    if harm::are_accepted(harms, accepted) { Ok(()) } else { Err(Problem::question(harms)) }
+}
+
 /// Returns the path of the new znode.
-pub async fn create(client: &Client, creation: Creation) -> Result<String, Problem> {
-    let Creation { parent, name, data, acl, kind } = creation;
+pub async fn create(
+    client: &Client,
+    connector: &Connector<'_>,
+    creation: Creation,
+) -> Result<String, Problem> {
+    let Creation { parent, name, data, acl, kind, accepted } = creation;
     if name.is_empty() || name.contains('/') {
         return Err(Problem::invalid(format!("invalid name '{name}': expected text without /")));
     }
@@ -96,17 +114,26 @@ pub async fn create(client: &Client, creation: Creation) -> Result<String, Probl
         Kind::Sequential => CreateMode::PersistentSequential,
         Kind::Container => CreateMode::Container,
     };
-    Ok(client.create(&path::join(&parent, &name), decode(data)?, acl, mode).await?.0)
+    let (path, data) = (path::join(&parent, &name), decode(data)?);
+    let step = Step::Create { path: &path, data: data.as_deref() };
+    let harms = harm::check(client, connector, step).await?;
+    require_consent(&harms, &accepted)?;
+    if harms.iter().any(|harm| matches!(harm, Harm::NewParents(_))) {
+        create_parents(client, &parent).await?;
+    }
+    Ok(client.create(&path, data, acl, mode).await?.0)
 }
 
 /// Returns the new version.
-pub async fn set(client: &Client, edit: Edit) -> Result<i32, Problem> {
-    let Edit { path, data, version, czxid } = edit;
+pub async fn set(client: &Client, connector: &Connector<'_>, edit: Edit) -> Result<i32, Problem> {
+    let Edit { path, data, version, czxid, accepted } = edit;
     let data = decode(data)?;
     if same_znode(client, &path, Some(&czxid)).await?.version != version {
         let message = format!("{path}: changed by another client since version {version}");
         return Err(Problem::new(StatusCode::CONFLICT, message));
     }
+    let step = Step::Write { path: &path, data: data.as_deref() };
+    require_consent(&harm::check(client, connector, step).await?, &accepted)?;
     Ok(client.set_data(&path, data, Some(version)).await?.version)
 }
 
@@ -122,10 +149,15 @@ async fn same_znode(client: &Client, path: &str, czxid: Option<&str>) -> Result<
 }
 
 /// Deletes a subtree unless it has more descendants than the user has confirmed.
-pub async fn delete(client: &Client, deletion: Deletion) -> Result<(), Problem> {
-    let Deletion { path, descendants, czxid } = deletion;
+pub async fn delete(
+    client: &Client,
+    connector: &Connector<'_>,
+    deletion: Deletion,
+) -> Result<(), Problem> {
+    let Deletion { path, descendants, czxid, accepted } = deletion;
     check_removable(client, &path)?;
     same_znode(client, &path, czxid.as_deref()).await?;
+    require_consent(&harm::check(client, connector, Step::Remove(&path)).await?, &accepted)?;
     match reads::count(client, &path).await? {
         0 => Ok(client.delete(&path, None).await?),
         count if count <= descendants => Ok(remove_subtree(client, &path, |_, _| {}).await?),
@@ -147,40 +179,47 @@ pub fn check_removable(client: &Client, path: &str) -> Result<(), Problem> {
 }
 
 /// Returns the path of the copy.
-pub async fn copy(client: &Client, transfer: Transfer) -> Result<String, Problem> {
-    let Transfer { path, czxid, target, moves, force } = transfer;
+pub async fn copy(
+    client: &Client,
+    connector: &Connector<'_>,
+    transfer: Transfer,
+) -> Result<String, Problem> {
+    let Transfer { path, czxid, target, moves, accepted } = transfer;
     let target = parse_path_below_root(&target)
         .map_err(|reason| Problem::invalid(format!("invalid path '{target}': {reason}")))?;
     if moves {
         check_removable(client, &path)?;
     }
     same_znode(client, &path, Some(&czxid)).await?;
-    match tree::copy::copy(client, &path, &target, moves, force).await? {
+    match tree::copy::copy(client, connector, &path, &target, moves, &accepted).await? {
         Outcome::Done => Ok(target),
-        Outcome::NeedsForce(objection) => Err(Problem::new(
-            StatusCode::PRECONDITION_REQUIRED,
-            format!("{objection} (see 'znode access'); nothing was changed"),
-        )),
+        Outcome::Harms(harms) => Err(Problem::question(&harms)),
     }
 }
 
-/// Replaces an ACL. `credentials` are those of the client.
+/// Replaces an ACL.
 pub async fn set_acl(
     client: &Client,
-    credentials: &[Credential],
+    connector: &Connector<'_>,
     edit: AclEdit,
 ) -> Result<(), Problem> {
-    let AclEdit { path, czxid, aversion, acl, accepts_lockout } = edit;
+    let AclEdit { path, czxid, aversion, acl, accepted } = edit;
     let acl = parse_acl(&acl)?;
     if same_znode(client, &path, Some(&czxid)).await?.aversion != aversion {
-        let message = format!("{path}: another client has changed the ACL (cancel to see it)");
+        // The user may repeat a call whose reply was lost.
+        let (present, stat) = client.get_acl(&path).await?;
+        if metadata::keeping(&acl, &present, &stat) == present {
+            return Ok(());
+        }
+        let message = format!("{path}: the ACL has changed meanwhile (cancel to see it)");
         return Err(Problem::new(StatusCode::CONFLICT, message));
     }
-    if !accepts_lockout && !keeps_admin(&acl, &client.who_am_i().await?, credentials) {
-        let message = "This ACL may lock you out: no entry with the permission 'a' names everyone or \
-                       this console's identity. Without one, you cannot change it back.";
-        return Err(Problem::new(StatusCode::PRECONDITION_REQUIRED, message));
+    let mut harms = harm::check(client, connector, Step::SetAcl(&path)).await?;
+    let credentials = connector.options.credentials().map_err(Failure::from)?;
+    if !keeps_admin(&acl, &client.who_am_i().await?, credentials) {
+        harms.push(Harm::Lockout);
     }
+    require_consent(&harms, &accepted)?;
     Ok(tree::acl::set(client, &path, &acl, Some(aversion)).await?)
 }
 

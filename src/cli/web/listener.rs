@@ -54,6 +54,7 @@ const FILES: &[(&str, &str)] = files![
     "style.css",
     "icon.svg",
     "api.js",
+    "dialog.js",
     "dialogs.js",
     "dom.js",
     "ensemble.js",

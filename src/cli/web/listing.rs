@@ -40,7 +40,7 @@ pub struct Page<'a> {
 impl Selection {
     /// Selects from sorted names. A page beyond the end is the last one.
     pub fn apply<'a>(&self, names: &'a [String]) -> Page<'a> {
-        let filter = self.filter.to_lowercase();
+        let filter = self.filter.trim().to_lowercase();
         let has_filter = |name: &str| name.to_lowercase().contains(&filter);
         let passes = |name: &&str| {
             filter.is_empty()
@@ -110,7 +110,10 @@ mod tests {
             select(Selection { around: "N050".into(), ..all() }),
             (1, 120, 50, Some("N050"))
         );
-        assert_eq!(select(Selection { filter: "n11".into(), ..all() }), (0, 10, 10, Some("N110")));
+        assert_eq!(
+            select(Selection { filter: " n11 ".into(), ..all() }),
+            (0, 10, 10, Some("N110"))
+        );
         assert_eq!(select(Selection { filter: "x".into(), ..all() }), (0, 0, 0, None));
     }
 }

@@ -1,10 +1,12 @@
 //! Why a request failed: an HTTP status, and a message for the user.
 
 use hyper::StatusCode;
+use serde_json::{Value, json};
 use znodefs::ErrorCode;
 use znodefs::client::Error;
 
 use crate::cli::failure::Failure;
+use crate::cli::tree::harm::Harm;
 
 /// The page relies on the status: 401 for the token, 404 for a missing znode, 409 for a change that
 /// another one has preceded, 428 for one that the user must confirm, and 503 for an outage.
@@ -23,9 +25,22 @@ impl Problem {
         Problem::new(StatusCode::BAD_REQUEST, message)
     }
 
+    /// Asks the user to accept harms. The message is [JSON](harms_json).
+    pub fn question(harms: &[Harm]) -> Problem {
+        Problem::new(StatusCode::PRECONDITION_REQUIRED, harms_json(harms).to_string())
+    }
+
     pub fn outage() -> Problem {
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not connected to a server")
     }
+}
+
+pub fn harms_json(harms: &[Harm]) -> Value {
+    let json = |harm: &Harm| {
+        let is_lock = matches!(harm, Harm::HeldLock { .. });
+        json!({ "id": harm.id(), "text": harm.text(), "isLock": is_lock })
+    };
+    harms.iter().map(json).collect()
 }
 
 impl From<Error> for Problem {

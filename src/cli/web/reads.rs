@@ -7,15 +7,16 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use znodefs::client::{Client, Error, Operations};
 use znodefs::wire::role::rule::{Hosts, Rule};
-use znodefs::{ErrorCode, Stat, metadata, path};
+use znodefs::{Acl, ErrorCode, Stat, metadata, path};
 
 use super::listing::{Listings, PAGE_LENGTH, Selection};
-use super::problem::Problem;
+use super::problem::{Problem, harms_json};
 use crate::cli::connector::Connector;
 use crate::cli::failure::Failure;
 use crate::cli::output::json_fields;
+use crate::cli::tree::harm::{self, Step};
 use crate::cli::tree::walk::TreeWalk;
-use crate::cli::tree::{self, acl, locks};
+use crate::cli::tree::{self, acl};
 
 /// The number of paths after which a search ends.
 const MATCHES_MAX: usize = 200;
@@ -35,8 +36,8 @@ fn stat_json(stat: &Stat) -> Value {
     json_fields(stat).into_iter().collect()
 }
 
-/// Returns the stat, the ACL, its rule, and the mode that a mount has stored. Each is null if it
-/// may not be read.
+/// Returns the stat, the ACL, its rule, and the mode and other metadata that a mount has stored.
+/// Each is null if it may not be read.
 pub async fn znode(client: &Client, path: &str) -> Result<Value, Problem> {
     let stat = client.stat(path, false);
     let list = client.get_acl(path);
@@ -46,6 +47,10 @@ pub async fn znode(client: &Client, path: &str) -> Result<Value, Problem> {
     let rule = list.as_ref().and_then(|(list, _)| Rule::of(list)).map(|rule| {
         let names = |hosts: &[Hosts]| hosts.iter().map(Hosts::to_string).collect::<Vec<_>>();
         json!({ "top": rule.top, "read": names(&rule.readers), "write": names(&rule.writers) })
+    });
+    let of_mounts = list.as_ref().map(|(list, stat)| {
+        let entries = metadata::for_copy(list, stat).into_iter().filter(metadata::is_entry);
+        entries.map(|entry| Acl::format_list(&[entry])).collect::<Value>()
     });
     let entries = list.map(|(list, _)| {
         let entries = list.iter().filter(|entry| !metadata::is_entry(entry)).map(|entry| {
@@ -58,7 +63,14 @@ pub async fn znode(client: &Client, path: &str) -> Result<Value, Problem> {
         });
         entries.collect::<Value>()
     });
-    Ok(json!({ "stat": stat.as_ref().map(stat_json), "acl": entries, "mode": mode, "rule": rule }))
+    Ok(json!({
+        "stat": stat.as_ref().map(stat_json),
+        "acl": entries,
+        "mode": mode,
+        "metadata": of_mounts,
+        "rule": rule,
+        "isBookkeeping": harm::is_bookkeeping(client, path),
+    }))
 }
 
 pub async fn data(client: &Client, path: &str) -> Result<Value, Problem> {
@@ -95,7 +107,14 @@ pub async fn children(
     })
     .await?;
 
-    let child = |(name, stat): &(&str, Option<Stat>)| json!({ "name": name, "stat": stat.as_ref().map(stat_json), "isNull": null_names.contains(name) });
+    let child = |(name, stat): &(&str, Option<Stat>)| {
+        json!({
+            "name": name,
+            "stat": stat.as_ref().map(stat_json),
+            "isNull": null_names.contains(name),
+            "isBookkeeping": harm::is_bookkeeping(client, &path_of(name)),
+        })
+    };
     let children: Value = stats.iter().map(child).collect();
     Ok(json!({
         "total": names.len(),
@@ -109,6 +128,7 @@ pub async fn children(
 /// Returns the first paths that contain `text`.
 pub async fn search(client: &Client, text: &str) -> Result<Value, Problem> {
     let text = text.to_lowercase();
+    drop(client.sync("/"));
     let mut walk = TreeWalk::new(client, "/");
     let mut found = Vec::new();
     let mut searched = 0;
@@ -156,7 +176,7 @@ pub async fn count(client: &Client, path: &str) -> Result<i32, Error> {
     }
 }
 
-/// Returns what a deletion would remove: which znode, how many below it, and which locks.
+/// Returns what a deletion would remove: which znode, how many below it, and with what harm.
 pub async fn impact(
     client: &Client,
     connector: &Connector<'_>,
@@ -164,19 +184,8 @@ pub async fn impact(
 ) -> Result<Value, Problem> {
     let stat = client.stat(path, false).await?;
     let descendants = count(client, path).await?;
-    // The queues of file locks are outside any chroot.
-    let top = connector.path_from_root(path);
-    let find = async |client: &Client| {
-        let found = locks::find(client, &top).await;
-        found.map_err(|(path, error)| Failure::operation(&path, error, |_| None))
-    };
-    let found = match client.chroot() {
-        None => find(client).await?,
-        Some(_) => connector.with_root_session(find).await?,
-    };
-    let held = found.claims.iter().filter(|claim| claim.holds);
-    let held: Value = held.map(|claim| json!(claim.row(connector))).collect();
-    Ok(json!({ "stat": stat_json(&stat), "descendants": descendants, "locks": held }))
+    let harms = harms_json(&harm::check(client, connector, Step::Remove(path)).await?);
+    Ok(json!({ "stat": stat_json(&stat), "descendants": descendants, "harms": harms }))
 }
 
 /// Returns the text of `znode export`.

@@ -1,48 +1,26 @@
 """Uses the console in Chromium: browser.py URL OTHER_URL SERVERS SCENARIO…"""
 
-import base64
 import gzip
-import http.client
-import http.server
 import os
 import shutil
-import sys
-import threading
 
-from kazoo.client import KazooClient
+import questions
 from kazoo.security import ACL, OPEN_ACL_UNSAFE, Id
 from playwright.sync_api import BrowserContext, expect, sync_playwright
-
-URL, OTHER_URL, SERVERS, *SCENARIOS = sys.argv[1:]
-BASE = URL.split("#")[0]
-PATIENCE = 90_000
-errors = []
-
-
-def client():
-    kazoo = KazooClient(SERVERS, timeout=40)
-    kazoo.start(timeout=60)
-    return kazoo
-
-
-def tab(context, place=None, url=URL):
-    page = context.new_page()
-    page.on("pageerror", lambda error: errors.append(error))
-    # Chromium logs each status 4xx. Violations of the security policy are other messages.
-    page.on("console", lambda line: line.type == "error" and "status of" not in line.text and errors.append(line.text))
-    page.goto(url)
-    if place:
-        page.wait_for_url(BASE + "#/tree/")
-        page.goto(BASE + place)
-    return page
-
-
-def click(page, name):
-    page.get_by_role("button", name=name, exact=True).last.click()
-
-
-def shows(page, selector, text):
-    expect(page.locator(selector)).to_contain_text(text)
+from tabs import (
+    BASE,
+    OTHER_URL,
+    PATIENCE,
+    SCENARIOS,
+    SERVERS,
+    URL,
+    click,
+    client,
+    errors,
+    shows,
+    start_proxy,
+    tab,
+)
 
 
 def wrong_token(context):
@@ -64,7 +42,7 @@ def changes(context):
     click(page, "Edit")
     page.locator("textarea").fill('{"id":1,}')
     click(page, "Save")
-    shows(page, "dialog", "now is not")
+    shows(page, "dialog", "not valid JSON")
     assert kazoo.get("/app")[1].version == 0
     click(page, "Save anyway")
     expect(page.locator("dialog")).to_have_count(0)
@@ -73,9 +51,9 @@ def changes(context):
     page.get_by_label("Name").fill("db")
     page.locator("textarea").first.fill("é")
     click(page, "Create")
-    assert page.locator("dialog :invalid[type=checkbox]").count() == 1 and not kazoo.exists("/app/db")
-    page.get_by_label("Turn the file app into a directory").check()
-    click(page, "Create")
+    shows(page, "dialog", "turns the file /app into a directory")
+    assert not kazoo.exists("/app/db")
+    click(page, "Create anyway")
     shows(page, "h1", "db")
     assert kazoo.get("/app/db")[0] == "é".encode()
     page.keyboard.press("/")
@@ -202,34 +180,12 @@ def interruptions(context):
     expect(page.locator("textarea")).to_have_value("draft")
 
 
-class Proxy(http.server.BaseHTTPRequestHandler):
-    """Asks for a password, and serves the consoles as /0/ and /1/."""
-
-    def do_GET(self):
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        _, name, *rest = self.path.split("/")
-        status, headers, content = 401, [("WWW-Authenticate", "Basic"), ("Content-Length", "0")], b""
-        if self.headers.get("Authorization") == "Basic " + base64.b64encode(b"ann:pw").decode():
-            console = http.client.HTTPConnection((OTHER_URL if name == "1" else URL).split("/")[2])
-            console.request(self.command, "/" + "/".join(rest), body, dict(self.headers))
-            response = console.getresponse()
-            status, headers, content = response.status, response.getheaders(), response.read()
-        self.send_response_only(status)
-        for header in headers:
-            self.send_header(*header)
-        self.end_headers()
-        self.wfile.write(content)
-
-    do_POST = do_GET
-
-
 def proxy(context):
-    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Proxy)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    address = start_proxy()
     with context.browser.new_context(http_credentials={"username": "ann", "password": "pw"}) as logged_in:
         pages = []
         for number, url in enumerate([URL, OTHER_URL]):
-            pages.append(tab(logged_in, url=f"http://127.0.0.1:{server.server_port}/{number}/#{url.split('#')[1]}"))
+            pages.append(tab(logged_in, url=f"{address}/{number}/#{url.split('#')[1]}"))
             shows(pages[-1], ".rows", "zookeeper")
         for page in pages:
             page.reload()
@@ -348,5 +304,5 @@ with sync_playwright() as playwright:
     for scenario in SCENARIOS:
         with browser.new_context(timezone_id="UTC") as context:
             context.set_default_timeout(PATIENCE)
-            globals()[scenario](context)
+            (vars(questions) | globals())[scenario](context)
         assert not errors, (scenario, errors)

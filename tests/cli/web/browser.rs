@@ -1,25 +1,39 @@
-//! Starts servers and two consoles for the scenarios in `browser.py`.
+//! Starts servers and two consoles for the scenarios in `browser.py` and `questions.py`.
 
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use znodefs_tests::binaries::{python, source_directory};
-use znodefs_tests::{DebianZooKeeper, Ensemble, Production, Server, Shell, Znoded};
+use znodefs_tests::{DebianZooKeeper, Ensemble, Mount, Production, Server, Shell, Znoded, binary};
 
 use crate::Console;
 
 fn run(servers: &str, scenarios: &[&str]) {
-    run_with(&[(); 2].map(|()| Console::start(servers, &[])), servers, scenarios);
+    run_in(shell(), servers, scenarios);
 }
 
-fn run_with(consoles: &[Console; 2], servers: &str, scenarios: &[&str]) {
+fn shell() -> Shell {
+    Shell::new(Path::new("/")).time_limit(Duration::from_secs(280))
+}
+
+fn run_in(shell: Shell, servers: &str, scenarios: &[&str]) {
+    run_with(shell, &[(); 2].map(|()| Console::start(servers, &[])), servers, scenarios);
+}
+
+fn run_with(shell: Shell, consoles: &[Console; 2], servers: &str, scenarios: &[&str]) {
     let mut command = Command::new(python());
-    command.arg(source_directory().join("tests/cli/web/browser.py"));
+    command.arg("-B").arg(source_directory().join("tests/cli/web/browser.py"));
     command.args(consoles.iter().map(|one| format!("http://{}/#token={}", one.address, one.token)));
-    command.env("CARGO_PKG_VERSION", env!("CARGO_PKG_VERSION"));
-    let shell = Shell::new(Path::new("/")).time_limit(Duration::from_secs(280));
+    command.env("CARGO_PKG_VERSION", env!("CARGO_PKG_VERSION")).env("ZNODE", binary("znode"));
     shell.run(command.arg(servers).args(scenarios)).ok();
+}
+
+fn console_of(production: &Production, host: &str) -> Console {
+    let host = production.host(host);
+    let identity = format!("--tls-cert={}", host.certificate().display());
+    let authority = format!("--tls-ca={}", host.certificate().with_file_name("ca.pem").display());
+    Console::start(&host.servers(), &[&identity, &authority])
 }
 
 /// The scenarios that depend on the server.
@@ -34,6 +48,42 @@ fn every_page_works() {
 #[test]
 fn every_page_works_with_zookeeper() {
     run(&DebianZooKeeper::start().address(), &PAGES);
+}
+
+fn the_console_asks_before_it_harms(server: &dyn Server, others: &[&str]) {
+    let mount = Mount::of(&server.address(), &[]);
+    let scenarios = ["new_places", "new_children", "held_locks", "conflicts", "deleted_file"];
+    let shell = shell().variable("MOUNT", mount.display());
+    run_in(shell, &server.address(), &[&scenarios, others].concat());
+}
+
+#[test]
+fn the_console_asks_before_it_harms_on_znoded() {
+    the_console_asks_before_it_harms(&Znoded::start(), &["degraded_mount"]);
+}
+
+#[test]
+fn the_console_asks_before_it_harms_on_zookeeper() {
+    the_console_asks_before_it_harms(&DebianZooKeeper::start(), &[]);
+}
+
+#[test]
+fn dialogs_and_searches_outlast_interruptions() {
+    let mut server = Znoded::start();
+    let shell = shell().variable("SERVER_PID", server.process().pid());
+    run_in(shell, &server.address(), &["leaving", "lost_replies", "stalled_server"]);
+}
+
+#[test]
+fn a_copy_out_of_a_rule_is_asked_about() {
+    let production = Production::start();
+    let admin = production.host("admin");
+    let script = "set -e; znode access /app --read all --write web1
+        znode access /app/secrets --read web1 --write web1; znode create /app/secrets/key s3cret";
+    admin.sh(script).ok();
+    let consoles = ["admin", "reader"].map(|host| console_of(&production, host));
+    run_with(shell(), &consoles, &production.address(), &["rules"]);
+    assert_eq!(production.host("reader").sh("znode get --sync /app/key").ok(), "s3cret");
 }
 
 #[test]
@@ -51,9 +101,6 @@ fn without_a_quorum_the_missing_servers_are_named() {
 #[test]
 fn an_administrator_sees_warnings_versions_and_hosts() {
     let production = Production::start_with("maxTreeBytes=1048576\n4lw.commands.whitelist=mntr\n");
-    let admin = production.host("admin");
-    let identity = format!("--tls-cert={}", admin.certificate().display());
-    let authority = format!("--tls-ca={}", admin.certificate().with_file_name("ca.pem").display());
-    let consoles = [(); 2].map(|()| Console::start(&admin.servers(), &[&identity, &authority]));
-    run_with(&consoles, &production.address(), &["operator"]);
+    let consoles = [(); 2].map(|()| console_of(&production, "admin"));
+    run_with(shell(), &consoles, &production.address(), &["operator"]);
 }

@@ -31,6 +31,21 @@ fn call(console: &Console, call: Value) -> u16 {
     ask(console, call).0
 }
 
+/// Makes a call that must ask, and repeats it with the harms accepted. Returns their texts.
+#[track_caller]
+fn accept(console: &Console, mut change: Value) -> String {
+    let (status, response) = ask(console, change.clone());
+    assert_eq!(status, 428, "{response}");
+    let harms: Vec<Value> =
+        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+    change["accepted"] = harms.iter().skip(1).map(|harm| harm["id"].clone()).collect();
+    assert_eq!(call(console, change.clone()), 428, "each harm must be accepted");
+    change["accepted"] = harms.iter().map(|harm| harm["id"].clone()).collect();
+    let (status, response) = ask(console, change);
+    assert_eq!(status, 200, "{response}");
+    Vec::from_iter(harms.iter().map(|harm| harm["text"].as_str().unwrap())).join("\n")
+}
+
 fn czxid(client: &mut WireClient, path: &str) -> String {
     format!("0x{:x}", client.stat(path).unwrap().czxid.0)
 }
@@ -150,7 +165,7 @@ fn a_change_fails_if_what_the_user_has_seen_is_outdated(server: &dyn Server) {
     let former = czxid(&mut client, "/a");
     let of_a_former_znode = edit(&mut client);
     client.delete("/a").unwrap();
-    client.create("/a", None);
+    client.create("/a", Some(b"again"));
     assert_eq!(call(&console, of_a_former_znode), 409);
     let deletion = json!({"call": "delete", "path": "/a", "descendants": 0, "czxid": former});
     assert_eq!(call(&console, deletion), 409);
@@ -164,7 +179,7 @@ fn a_change_fails_if_what_the_user_has_seen_is_outdated(server: &dyn Server) {
     assert_eq!(call(&console, delete("/zookeeper", 100)), 400);
     client.create("/zookeeper/quota/a", None);
     assert_eq!(call(&console, delete("/zookeeper/quota", 100)), 400);
-    assert_eq!(call(&console, delete("/zookeeper/quota/a", 0)), 200);
+    assert!(accept(&console, delete("/zookeeper/quota/a", 0)).contains("is bookkeeping"));
     assert_eq!(call(&console, delete("/a", 1)), 200);
     assert_eq!(client.stat("/a"), None);
 }
@@ -172,20 +187,18 @@ fn a_change_fails_if_what_the_user_has_seen_is_outdated(server: &dyn Server) {
 fn an_acl_that_locks_the_console_out_needs_a_confirmation(server: &dyn Server) {
     let (console, mut client) = connected(server, &["--auth", "digest:ann:pw"]);
     let czxid = czxid(&mut client, "/a");
-    let set = |aversion: i32, acl: &[&str], accepts: bool| {
-        let edit = json!({"call": "acl", "path": "/a", "czxid": czxid, "aversion": aversion,
-            "acl": acl, "acceptsLockout": accepts});
-        call(&console, edit)
-    };
+    let edit = |aversion: i32, acl: &[&str]| json!({"call": "acl", "path": "/a", "czxid": czxid, "aversion": aversion, "acl": acl});
+    let set = |aversion: i32, acl: &[&str]| call(&console, edit(aversion, acl));
     let [own, mistyped] = ["ann:pw", "ann:wp"].map(|user| format!("digest:{}:ra", digest_id(user)));
     let link = "digest:znodefs;mode=120777:x:";
-    assert_eq!(set(0, &["digest:ann:pw:cdrwa"], true), 400);
-    assert_eq!(set(0, &[], true), 400);
-    assert_eq!(set(0, &[&mistyped], false), 428);
-    assert_eq!(set(0, &["world:anyone:cdrw"], false), 428);
-    assert_eq!(set(0, &["world:anyone:r", &own, link], false), 200);
-    assert_eq!(set(0, &["world:anyone:ra"], false), 409);
-    assert_eq!(set(1, &["world:anyone:r"], true), 200);
+    assert_eq!(set(0, &["digest:ann:pw:cdrwa"]), 400);
+    assert_eq!(set(0, &[]), 400);
+    assert_eq!(set(0, &[&mistyped]), 428);
+    assert_eq!(set(0, &["world:anyone:cdrw"]), 428);
+    assert_eq!(set(0, &["world:anyone:r", &own, link]), 200);
+    assert_eq!(set(0, &["world:anyone:r", &own]), 200, "repeated after a lost reply");
+    assert_eq!(set(0, &["world:anyone:ra"]), 409);
+    assert!(accept(&console, edit(1, &["world:anyone:r"])).contains("may lock you out"));
     assert_eq!(Acl::format_list(&client.acl("/a")), format!("world:anyone:r,{link}"));
 }
 
@@ -195,7 +208,7 @@ fn a_subtree_is_copied_and_moved(server: &dyn Server) {
     client.create_with("/a/x__lock__", Some(b"ann"), CreateMode::EphemeralSequential).unwrap();
     let impact = ask(&console, json!({"call": "impact", "path": "/a"})).1;
     assert!(
-        impact.contains(r#""descendants":2"#) && impact.contains(r#""owner":"ann""#),
+        impact.contains(r#""descendants":2"#) && impact.contains("/a, held by ann"),
         "{impact}"
     );
     let mut transfer = |path: &str, target: &str, moves: bool| {
@@ -217,10 +230,41 @@ fn a_subtree_is_copied_and_moved(server: &dyn Server) {
         let (status, text) = transfer(path, target, moves);
         assert!(status == 400 && text.contains(reason), "{path} to {target}: {text}");
     }
-    assert_eq!(transfer("/copy", "/new/place", true).0, 200);
+    assert_eq!(transfer("/copy", "/new/place", true).0, 428);
+    let czxid = czxid(&mut client, "/copy");
+    let moving = json!({"call": "copy", "path": "/copy", "czxid": czxid, "target": "/new/place", "moves": true});
+    assert_eq!(accept(&console, moving), "This also creates the missing parents: /new.");
     assert_eq!(client.children("/"), ["a", "new", "zookeeper"]);
     assert_eq!(client.children("/new/place"), ["b"]);
     assert_eq!(client.data("/new/place/b").unwrap(), "below");
+}
+
+fn a_change_of_type_or_of_a_lock_needs_consent(server: &dyn Server) {
+    let (console, mut client) = connected(server, &[]);
+    let create = json!({"call": "create", "parent": "/a/b", "name": "c.json", "data": "ew==",
+        "kind": "persistent", "acl": ["world:anyone:cdrwa"]});
+    let asked = accept(&console, create);
+    for part in ["the file /a into a directory", "missing parents: /a/b.", "not valid JSON"] {
+        assert!(asked.contains(part), "{asked}");
+    }
+    client.delete("/a/b/c.json").unwrap();
+    for (version, data, part) in [(0, "bmV3", "/a/b into a file"), (1, "", "/a/b into a directory")]
+    {
+        let edit = json!({"call": "set", "path": "/a/b", "data": data, "version": version,
+            "czxid": czxid(&mut client, "/a/b")});
+        assert!(accept(&console, edit).contains(part));
+    }
+
+    client.create("/queue", None);
+    let [holder, waiter] = [b"ann", b"bob"].map(|owner| {
+        client
+            .create_with("/queue/x__lock__", Some(owner), CreateMode::EphemeralSequential)
+            .unwrap();
+        format!("/queue/{}", client.children("/queue").pop().unwrap())
+    });
+    let delete = |path| json!({"call": "delete", "path": path, "descendants": 0});
+    assert_eq!(call(&console, delete(waiter)), 200);
+    assert_eq!(accept(&console, delete(holder)), "/queue, held by ann");
 }
 
 macro_rules! on_both_servers {
@@ -238,4 +282,5 @@ on_both_servers![
     a_change_fails_if_what_the_user_has_seen_is_outdated,
     an_acl_that_locks_the_console_out_needs_a_confirmation,
     a_subtree_is_copied_and_moved,
+    a_change_of_type_or_of_a_lock_needs_consent,
 ];

@@ -45,7 +45,10 @@ fn a_rule_moves_with_its_directory_or_nothing_changes() {
     }
     assert_eq!(admin.sh("znode export /").ok(), before);
 
-    in_console(&production, "admin", file, r#""moves": false, "force": true"#).ok();
+    let said = in_console(&production, "admin", file, r#""moves": false"#).ok();
+    let harms: serde_json::Value = serde_json::from_str(said.trim_end_matches("428")).unwrap();
+    let fields = format!(r#""moves": false, "accepted": [{}]"#, harms[0]["id"]);
+    in_console(&production, "admin", file, &fields).ok();
     admin.sh("znode import --force /app/open text").ok();
     production
         .host("reader")

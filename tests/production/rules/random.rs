@@ -126,7 +126,9 @@ fn changed_rules_open_no_secret_keep_no_lock_and_lose_no_event() {
             let host = pick(random, &["admin", "admin", "ci"]);
             let [from, to] = [pick(random, &PLACES[..2]), pick(random, &PLACES)];
             let ran = if pick(random, &[false, false, false, true]) {
-                in_console(&production, host, [from, to], r#""moves": true"#)
+                let parents = "This also creates the missing parents: /app/d.";
+                let fields = format!(r#""moves": true, "accepted": ["{parents}"]"#);
+                in_console(&production, host, [from, to], &fields)
             } else {
                 production
                     .host(host)

@@ -20,15 +20,17 @@
  *   {since: number, owner: string | null, host?: string}} Claim
  * @typedef {Record<"machine" | "mountpoint" | "version", string | null> &
  *   {host: string, problems: string[], mirror_of?: string}} Mount
+ * @typedef {{id: string, text: string, isLock: boolean}} Harm
  * @typedef {{start: number, end: number}} Range
  * @typedef {{
  *   status: Status, ensemble: {servers: Server[], history: Sample[]}, locks: Claim[] | null, mounts: Mount[],
  *   clients: Clients | null, host: string | null,
- *   znode: {stat: Stat | null, acl: Acl[] | null, mode: number | null, rule: Rule | null}, data: Data,
+ *   znode: {stat: Stat | null, acl: Acl[] | null, mode: number | null, metadata: string[] | null,
+ *     rule: Rule | null, isBookkeeping: boolean}, data: Data,
  *   children: {total: number, matches: number, page: number, pageLength: number,
- *     children: {name: string, stat: Stat | null, isNull: boolean}[]},
+ *     children: {name: string, stat: Stat | null, isNull: boolean, isBookkeeping: boolean}[]},
  *   search: {found: {path: string}[], complete: boolean, searched: number, unreadable: number},
- *   impact: {stat: Stat, descendants: number, locks: Claim[]}, difference: [Range, Range][],
+ *   impact: {stat: Stat, descendants: number, harms: Harm[]}, difference: [Range, Range][],
  *   export: Blob, create: string, set: number, delete: null, copy: string, acl: null,
  * }} Answers
  * @typedef {{element: HTMLElement, refresh: (status: Status) => Promise<void>}} Page
@@ -45,8 +47,25 @@ export class Problem extends Error {
   }
 }
 
+/** A change that is made only if the user accepts its harms. */
+export class Question extends Error {
+  /**
+   * @param {Harm[]} harms @param {string} [verb] The label of the button that accepts.
+   * @param {() => void} [onAccept] For a question about another client's change, which stays when the input changes.
+   */
+  constructor(harms, verb, onAccept) {
+    super(harms.map((harm) => harm.text).join(" "));
+    this.harms = harms;
+    this.verb = verb;
+    this.onAccept = onAccept;
+  }
+}
+
 /** @param {unknown} error @param {number} status */
 export const hasStatus = (error, status) => error instanceof Problem && error.status === status;
+
+/** Returns whether a failed call may have had its effect, since an answer is missing. @param {unknown} error */
+export const isUnanswered = (error) => error instanceof Problem && (error.status === 0 || error.status >= 500);
 
 /** @param {unknown} error */
 export const messageOf = (error) => error instanceof Error ? error.message : String(error);
@@ -59,14 +78,12 @@ export const messageOf = (error) => error instanceof Error ? error.message : Str
 export async function call(name, fields, { token = localStorage.getItem(TOKEN_KEY) ?? "", signal } = {}) {
   const headers = { "X-Znode-Token": encodeURIComponent(token) };
   const body = JSON.stringify({ call: name, ...fields });
-  const response = await fetch(new URL("api", location.origin + location.pathname), {
-    method: "POST",
-    headers,
-    body,
-    signal,
-  }).catch(() => {
+  const unanswered = () => {
     throw new Problem(0, "znode web does not answer. Is it still running?");
-  });
+  };
+  const url = new URL("api", location.origin + location.pathname);
+  const response = await fetch(url, { method: "POST", headers, body, signal }).catch(unanswered);
+  if (response.status === 428) throw new Question(await response.json());
   if (!response.ok) throw new Problem(response.status, await response.text());
-  return await (name === "export" ? response.blob() : response.json());
+  return await (name === "export" ? response.blob() : response.json()).catch(unanswered);
 }

@@ -1,86 +1,106 @@
 // The dialogs that change or export znodes.
 
-import { call, hasStatus, messageOf } from "./api.js";
-import { address, button, count, h, nameOf, parentOf, text, update } from "./dom.js";
-import { bestView, compare, decode, editor, jsonError } from "./value.js";
+import { call, hasStatus, isUnanswered, messageOf, Question } from "./api.js";
+import { show } from "./dialog.js";
+import { address, count, h, nameOf, parentOf, update } from "./dom.js";
+import { compare, editor } from "./value.js";
 
 /** @import {Acl, Data, Stat} from "./api.js" */
 
-/** The number of locks that a dialog names. */
-const LOCKS_MAX = 10;
-
 /**
- * Shows a form until `act` succeeds or the user cancels.
- * @param {string} title @param {string} verb @param {Node[]} content
- * @param {(submit: HTMLButtonElement) => Promise<void>} act
+ * Returns a question about what another client has done.
+ * @param {string} text @param {string} verb @param {() => void} onAccept
  */
-function show(title, verb, content, act) {
-  const problem = h("p", { className: "problem", role: "alert" });
-  const submit = h("button", verb === "Delete" ? "primary danger" : "primary", verb);
-  const buttons = h("div", "buttons", button("Cancel", () => dialog.close()), submit);
-  const form = h("form", {}, h("h2", {}, text(title)), ...content, h("div", "footer", problem, buttons));
-  const typed = () =>
-    JSON.stringify(
-      [...form.querySelectorAll("input"), ...form.querySelectorAll("textarea")].map((field) => field.value),
-    );
-  const initial = typed(), isDirty = () => typed() !== initial;
-  /** @type {HTMLDialogElement} */
-  const dialog = h("dialog", { ariaLabel: title }, form);
-  onbeforeunload = (event) => {
-    if (dialog.open && isDirty()) event.preventDefault();
-  };
-  dialog.onclose = () => dialog.remove();
-  dialog.oncancel = (event) => {
-    if (isDirty() && !confirm("Discard your changes?")) event.preventDefault();
-  };
-  form.onkeydown = (event) => {
-    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) form.requestSubmit();
-  };
-  form.onsubmit = (event) => {
-    event.preventDefault();
-    if (submit.disabled) return;
-    submit.disabled = true;
-    act(submit)
-      .then(() => dialog.close(), (error) => update(problem, text(messageOf(error))))
-      .finally(() => submit.disabled = false);
-  };
-  document.body.append(dialog);
-  dialog.showModal();
+const conflict = (text, verb, onAccept) => new Question([{ id: "", text, isLock: false }], verb, onAccept);
+
+/** Turns the error for a missing znode into null. @param {unknown} error */
+function ifMissing(error) {
+  if (hasStatus(error, 404)) return null;
+  throw error;
 }
 
-/** @param {string} path @param {Data} base */
-export function edit(path, base) {
-  const { field, read } = editor(base.data), conflict = h("div", "columns");
-  const wasJson = base.data !== null && bestView(decode(base.data)) === "JSON";
-  /** The broken JSON of which the user was warned. @type {string | null | undefined} */
-  let warned;
-  show(`Edit ${path}`, "Save", [conflict, field], async (submit) => {
-    const data = read(), flaw = wasJson && data !== warned && jsonError(decode(data ?? ""));
-    if (flaw) {
-      warned = data;
-      const verb = submit.textContent.replace(/ anyway$/, "");
-      submit.textContent = `${verb} anyway`;
-      field.oninput = () => submit.textContent = submit.textContent.replace(/ anyway$/, "");
-      throw new Error(`Not saved: the data was JSON, and now is not. ${flaw}`);
-    }
+/** Shows another client's value beside the one that `read` returns. @param {() => string | null} read */
+function comparison(read) {
+  const element = h("div", "columns");
+  let theirs = /** @type {Data | null} */ (null), round = 0;
+  async function refresh() {
+    const current = ++round;
+    if (!theirs) return update(element);
+    const titles = [`Theirs, version ${theirs.stat.version}`, "Yours"];
+    /** @type {HTMLElement[]} */
+    let views;
     try {
-      await call("set", { path, data, version: base.stat.version, czxid: base.stat.czxid });
+      views = await compare(theirs.data, read());
     } catch (error) {
-      if (!hasStatus(error, 409)) throw error;
-      base = await call("data", { path });
-      const titles = [`Theirs, version ${base.stat.version}`, "Yours"], views = await compare(base.data, data);
-      update(conflict, ...views.map((view, side) => h("div", "card", h("h3", {}, titles[side]), view)));
-      for (const view of conflict.querySelectorAll("pre")) {
-        view.querySelector("mark")?.scrollIntoView({ block: "nearest" });
-      }
-      submit.textContent = `Overwrite version ${base.stat.version}`;
-      throw new Error("Not saved: another client has changed this znode.");
+      views = [(await compare(theirs.data, theirs.data))[0], h("p", "empty", messageOf(error))];
     }
-  });
+    if (current !== round) return;
+    update(element, ...views.map((view, side) => h("div", "card", h("h3", {}, titles[side]), view)));
+    for (const view of element.querySelectorAll("pre")) {
+      const mark = view.querySelector("mark");
+      if (mark) view.scrollTop = mark.offsetTop - view.offsetTop - view.clientHeight / 4;
+    }
+  }
+  /** @param {Data | null} value */
+  const against = (value) => {
+    theirs = value;
+    return refresh();
+  };
+  return { element, refresh, against };
+}
+
+/**
+ * @param {string} path @param {Data} original
+ * @param {Acl[] | null} acl @param {string[]} metadata With these, a deleted znode is created again.
+ */
+export function edit(path, original, acl, metadata) {
+  const { field, read } = editor(original.data), both = comparison(read);
+  field.oninput = both.refresh;
+  /** What a save replaces; null to create the znode. @type {Data | null} */
+  let base = original;
+  /** The values of saves that may have succeeded. @type {Set<string | null>} */
+  const inDoubt = new Set();
+
+  /** @param {string[]} accepted @returns {Promise<void>} */
+  async function save(accepted) {
+    const data = read(), place = { parent: parentOf(path), name: nameOf(path) };
+    try {
+      if (base) await call("set", { path, data, version: base.stat.version, czxid: base.stat.czxid, accepted });
+      else await call("create", { ...place, kind: "persistent", data, acl: [...copyOf(acl), ...metadata], accepted });
+      return;
+    } catch (error) {
+      if (isUnanswered(error)) inDoubt.add(data);
+      if (!hasStatus(error, 404) && !hasStatus(error, 409)) throw error;
+    }
+
+    const theirs = await call("data", { path }).catch(ifMissing);
+    if (theirs?.data === data) return;
+    if (theirs && inDoubt.delete(theirs.data)) {
+      base = theirs;
+      return await save(accepted);
+    }
+    await both.against(theirs);
+    const adopt = () => base = theirs;
+    if (theirs) {
+      const verb = `Overwrite version ${theirs.stat.version}`;
+      throw conflict("Not saved: another client has changed this znode.", verb, adopt);
+    }
+    const lifetime = original.stat.ephemeralOwner === "0x0" ? "" : " It was ephemeral, and would now be persistent.";
+    throw conflict(`Not saved: another client has deleted this znode.${lifetime}`, "Create it again", adopt);
+  }
+
+  show(`Edit ${path}`, "Save", [both.element, field], save);
 }
 
 /** @param {Acl} entry */
 const formatEntry = (entry) => `${entry.scheme}:${entry.id}:${entry.permissions}`;
+
+/**
+ * Returns the entries that give a new znode the same access. Without its hashes an ACL cannot be copied, and an open
+ * one would expose the znode.
+ * @param {Acl[] | null} acl
+ */
+const copyOf = (acl) => acl?.length && !acl.some((entry) => entry.masked) ? acl.map(formatEntry) : ["auth::cdrwa"];
 
 /** @param {string[]} entries */
 function aclEditor(entries) {
@@ -94,20 +114,8 @@ export function editAcl(path, { czxid, aversion }, entries) {
   const { field, read } = aclEditor(entries.map(formatEntry));
   const help = "SCHEME:ID:PERMISSIONS with c (create children), d (delete children), r (read), w (write) and " +
     "a (change the ACL). auth::cdrwa stands for the users of this console. Children keep their own ACLs.";
-  /** The list of which the user was warned. */
-  let warned = "";
-  show(`ACL of ${path}`, "Save", [field, h("p", "note", help)], async (submit) => {
-    const acl = read();
-    try {
-      await call("acl", { path, czxid, aversion, acl, acceptsLockout: acl.join("\n") === warned });
-    } catch (error) {
-      if (hasStatus(error, 428)) {
-        warned = acl.join("\n");
-        submit.textContent = "Save anyway";
-        field.oninput = () => submit.textContent = "Save";
-      }
-      throw error;
-    }
+  show(`ACL of ${path}`, "Save", [field, h("p", "note", help)], async (accepted) => {
+    await call("acl", { path, czxid, aversion, acl: read(), accepted });
   });
 }
 
@@ -118,77 +126,53 @@ export function transfer(path, { czxid }, verb) {
     `${moves ? "Copies the subtree, and then deletes it. It must have no" : "Copies the subtree without its"} ` +
     "ephemeral znodes. Data, rules and ACLs are kept, except that a rule above the new path replaces ACLs. Versions " +
     "and counters start again, and containers and TTL znodes become persistent.";
-  /** The path for which the user was told who gains access. */
-  let warned = "";
-  show(`${verb} ${path}`, verb, [h("label", {}, "New path", target), h("p", "note", about)], async (submit) => {
-    const wanted = target.value;
-    try {
-      location.hash = address(await call("copy", { path, czxid, target: wanted, moves, force: wanted === warned }));
-    } catch (error) {
-      if (hasStatus(error, 428)) {
-        warned = wanted;
-        submit.textContent = `${verb} anyway`;
-        target.oninput = () => submit.textContent = verb;
-      }
-      throw error;
-    }
+  show(`${verb} ${path}`, verb, [h("label", {}, "New path", target), h("p", "note", about)], async (accepted) => {
+    return address(await call("copy", { path, czxid, target: target.value, moves, accepted }));
   });
 }
 
-/** @param {string} parent @param {Acl[] | null} inherited @param {boolean} isFile On mounts. */
-export function create(parent, inherited, isFile) {
-  const name = h("input", { required: true, spellcheck: false }), { field, read } = editor(null);
-  const kind = h("select", {}, ...["persistent", "sequential", "container"].map((kind) => h("option", {}, kind)));
-  // Without its hashes the parent's ACL cannot be copied, and an open one would expose the child.
-  const entries = inherited?.length && !inherited.some((entry) => entry.masked)
-    ? inherited.map(formatEntry)
-    : ["auth::cdrwa"];
-  const list = aclEditor(entries);
-  const first = h("div", "columns", h("label", {}, "Name", name), h("label", {}, "Kind", kind));
-  const warning = h(
-    "label",
-    "check warn",
-    h("input", { type: "checkbox", required: true }),
-    text(
-      `Turn the file ${nameOf(parent)} into a directory. On every mount, reading it then fails with ` +
-        `“Is a directory”, even after the child is deleted. Its data appears as ${nameOf(parent)}/@data.`,
-    ),
-  );
-  show(`New child of ${parent}`, "Create", [...isFile ? [warning] : [], first, field, list.field], async () => {
-    const acl = list.read();
-    location.hash = address(await call("create", { parent, name: name.value, kind: kind.value, data: read(), acl }));
+/** @param {string[]} options */
+const select = (...options) => h("select", {}, ...options.map((option) => h("option", {}, option)));
+
+/** @param {string} parent @param {Acl[] | null} inherited */
+export function create(parent, inherited) {
+  const name = h("input", { required: true, spellcheck: false }), { field, read } = editor("");
+  const type = select("file", "directory"), kind = select("persistent", "sequential", "container");
+  type.onchange = () => field.hidden = type.value === "directory";
+  const list = aclEditor(copyOf(inherited));
+  const choices = Object.entries({ Name: name, Type: type, Kind: kind }).map((pair) => h("label", {}, ...pair));
+  show(`New child of ${parent}`, "Create", [h("div", "choices", ...choices), field, list.field], async (accepted) => {
+    // Mounts show a znode with null data as a directory.
+    const data = type.value === "directory" ? null : read();
+    return address(
+      await call("create", { parent, name: name.value, kind: kind.value, data, acl: list.read(), accepted }),
+    );
   });
 }
 
 /** @param {string} path */
 export async function remove(path) {
-  const warning = h("div", "stack");
-  let impact = await call("impact", { path });
-  const { czxid } = impact.stat;
-  const describe = () => {
-    const { descendants, locks } = impact;
-    const below = descendants ? ` and ${count(descendants)} below it` : "";
-    const held = locks.slice(0, LOCKS_MAX).map((lock) =>
-      h("li", {}, text(`${lock.path}, held by ${lock.owner ?? `session ${lock.session}`}`))
-    );
-    const more = locks.length > LOCKS_MAX && h("li", {}, `and ${locks.length - LOCKS_MAX} more`);
+  let { stat: { czxid }, descendants, harms } = await call("impact", { path });
+  const about = h("p");
+  /** @param {number} number */
+  const describe = (number) =>
     update(
-      warning,
-      h("p", {}, `This deletes the znode${below}. The console cannot undo it.`),
-      locks.length > 0 && h("div", "warn", "These locks are in use:", h("ul", {}, ...held, more)),
+      about,
+      `This deletes the znode${number ? ` and ${count(number)} below it` : ""}. The console cannot undo it.`,
     );
-  };
-  describe();
-  show(`Delete ${path}`, "Delete", [warning], async () => {
+  describe(descendants);
+  show(`Delete ${path}`, "Delete", [about], async (accepted) => {
     try {
-      await call("delete", { path, czxid, descendants: impact.descendants });
+      // The user may repeat a deletion whose reply was lost.
+      await call("delete", { path, czxid, descendants, accepted }).catch(ifMissing);
     } catch (error) {
-      if (hasStatus(error, 409)) impact = await call("impact", { path });
-      describe();
-      throw error;
+      const now = hasStatus(error, 409) && await call("impact", { path });
+      if (!now || now.stat.czxid !== czxid) throw error;
+      describe(now.descendants);
+      throw conflict(messageOf(error), "Delete anyway", () => descendants = now.descendants);
     }
-    location.hash = address(parentOf(path));
-  });
+    return address(parentOf(path));
+  }, { harms });
 }
 
 /** @param {string} path */
@@ -200,9 +184,10 @@ export function download(path) {
     "Saves the subtree as text for znode import. Ephemeral znodes and lock directories are left out. " +
       "Without ACLs, symbolic links become files.",
   );
+  const stop = new AbortController();
   show(`Export ${path}`, "Download", [about, h("label", "check", acls, "Include ACLs")], async () => {
-    const href = URL.createObjectURL(await call("export", { path, acls: acls.checked }));
+    const href = URL.createObjectURL(await call("export", { path, acls: acls.checked }, { signal: stop.signal }));
     h("a", { href, download: `${path === "/" ? "tree" : nameOf(path)}.znodes` }).click();
     setTimeout(() => URL.revokeObjectURL(href), 60_000);
-  });
+  }, { abort: () => stop.abort() });
 }

@@ -80,7 +80,7 @@ async function route() {
   const page = name === "tree"
     ? treePage(path, wake)
     : name === "search"
-    ? searchPage(decodePart(rest), signal)
+    ? searchPage(decodePart(rest).trim(), signal)
     : name === "locks"
     ? locksPage()
     : name === "mounts"
@@ -126,11 +126,14 @@ async function route() {
 }
 
 search.onkeydown = async (/** @type {KeyboardEvent} */ { key }) => {
-  const query = search.value;
+  const query = search.value.trim();
   if (key !== "Enter" || !query) return;
-  const path = pathOf(query.trim());
-  const exists = /^\s*\//.test(query) && await call("znode", { path }).then(() => true, () => false);
+  const path = pathOf(query);
+  const exists = query.startsWith("/") && await call("znode", { path }).then(() => true, () => false);
+  const before = location.href;
   location.hash = exists ? address(path) : `#/search/${encodeURIComponent(query)}`;
+  // The same address raises no event.
+  if (location.href === before) route();
 };
 document.onkeydown = (event) => {
   if (event.key !== "/" || document.activeElement?.matches("input, textarea, dialog *")) return;

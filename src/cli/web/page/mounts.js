@@ -8,6 +8,10 @@ import { badge, card, empty, h, table, text, update } from "./dom.js";
 /** The pause between two lists, in milliseconds. Each takes two requests for every mount. */
 const INTERVAL = 2000;
 
+const NAMES =
+  "Every client can read these reports, so they name no files. For the names, read @status/problems in the " +
+  "mountpoint on its host.";
+
 /** @param {Mount} mount */
 function row({ host, machine, mountpoint, version, problems, mirror_of: source }) {
   const state = problems.length ? badge("degraded", "warn") : badge("ok", "good");
@@ -16,7 +20,7 @@ function row({ host, machine, mountpoint, version, problems, mirror_of: source }
     mountpoint === null ? badge("missing", "bad") : state,
     text(source ? `${mountpoint} (mirror of ${source})` : mountpoint ?? "–", "code"),
     text(version ?? "–"),
-    text(problems.join("; ")),
+    problems.length > 0 && h("div", {}, ...problems.map((problem) => h("p", {}, text(problem)))),
   ];
 }
 
@@ -35,5 +39,5 @@ export function mountsPage() {
     }
     due = performance.now() + INTERVAL;
   }
-  return { element: h("div", "stack", h("h1", {}, "Mounts"), list), refresh };
+  return { element: h("div", "stack", h("h1", {}, "Mounts"), h("p", "note", NAMES), list), refresh };
 }

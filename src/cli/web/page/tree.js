@@ -124,10 +124,11 @@ function childList(selected, reload) {
     if (filter.value !== chosen.filter) filter.value = chosen.filter;
     const found = await call("children", { ...chosen, around: path === selected ? "" : nameOf(selected) });
     const above = ancestry(path), start = found.page * found.pageLength;
-    const below = found.children.map(({ name, stat, isNull }) => {
+    const below = found.children.map(({ name, stat, isNull, isBookkeeping }) => {
       const opens = !!stat && isDirectory(stat, isNull);
       const content = stat && (stat.numChildren ? number(stat.numChildren) : opens ? "empty" : size(stat.dataLength));
-      const note = stat && stat.ephemeralOwner !== "0x0" ? `ephemeral · ${content}` : content ?? "no access";
+      const marks = [isBookkeeping && "bookkeeping", stat && stat.ephemeralOwner !== "0x0" && "ephemeral"];
+      const note = [...marks, content ?? "no access"].filter(Boolean).join(" · ");
       return row(`${path === "/" ? "" : path}/${name}`, above.length, opens ? "closed" : "leaf", note);
     });
     update(rows, ...above.map((path, depth) => row(path, depth, "open")), ...below);
@@ -147,7 +148,7 @@ function childList(selected, reload) {
 
 /** @param {string} path @param {() => void} wake @returns {Page} */
 export function treePage(path, wake) {
-  let seen = "", limit = PREVIEW;
+  let seen = "", limit = PREVIEW, metadata = /** @type {string[]} */ ([]);
   /** @type {Data | null} */
   let data = null;
   /** @type {Acl[] | null} */
@@ -186,9 +187,9 @@ export function treePage(path, wake) {
       draw();
     })
   );
-  const editing = button("Edit", () => data && edit(path, data), "change");
+  const editing = button("Edit", () => data && edit(path, data, acl, metadata), "change");
   const isFile = () => path !== "/" && !!data && !!stat && !isDirectory(stat, data.data === null);
-  const creating = button("New child", () => create(path, acl, isFile()), "change");
+  const creating = button("New child", () => create(path, acl), "change");
   const editingAcl = button("Edit ACL", () => stat && acl && editAcl(path, stat, acl), "change");
   const actions = [
     button("Export", () => download(path)),
@@ -199,6 +200,11 @@ export function treePage(path, wake) {
     creating,
   ];
   const crumbs = h("h1", "crumbs", ...ancestry(path).map((path) => link(path, nameOf(path))));
+  const bookkeeping = h(
+    "p",
+    { className: "warn", hidden: true },
+    "This is bookkeeping: the mounts or servers keep it for their own use, such as file locks.",
+  );
   const cards = h(
     "div",
     "stack",
@@ -209,7 +215,7 @@ export function treePage(path, wake) {
     "div",
     "tree",
     list.element,
-    h("div", "stack", h("div", "title", crumbs, ...actions), problem, refusal, cards),
+    h("div", "stack", h("div", "title", crumbs, ...actions), problem, refusal, bookkeeping, cards),
   );
 
   /** @type {number | null} */
@@ -224,6 +230,8 @@ export function treePage(path, wake) {
   async function load() {
     const znode = await call("znode", { path });
     ({ stat, acl, mode } = znode);
+    metadata = znode.metadata ?? [];
+    bookkeeping.hidden = !znode.isBookkeeping;
     editingAcl.disabled = !acl || znode.rule !== null;
     await showDetails();
     update(access, ...znode.rule ? ruleFacts(znode.rule) : acl?.map(grant) ?? [empty("No access")]);

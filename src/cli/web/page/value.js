@@ -1,6 +1,6 @@
 // The data of a znode: its encodings, its views as text, JSON and hex, its differences, and its editor.
 
-import { call, messageOf } from "./api.js";
+import { call } from "./api.js";
 import { count, empty, h, INVISIBLE, text } from "./dom.js";
 
 /** The bytes of the largest content of gzip data that is shown. */
@@ -26,16 +26,6 @@ export function bestView(bytes) {
     return typeof JSON.parse(value) === "object" ? "JSON" : "Text";
   } catch {
     return "Text";
-  }
-}
-
-/** Returns why a value is not JSON, or an empty string. @param {Uint8Array} bytes */
-export function jsonError(bytes) {
-  try {
-    JSON.parse(lossy(bytes));
-    return "";
-  } catch (error) {
-    return messageOf(error);
   }
 }
 
