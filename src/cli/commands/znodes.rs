@@ -37,7 +37,7 @@ impl Command {
             Command::Ls(ls) => ls.run(&client).await,
             Command::Tree(tree) => tree.run(&client).await,
             Command::Create(create) => create.run(&client).await,
-            Command::Rm(rm) => rm.run(&client).await,
+            Command::Rm(rm) => rm.run(&client, connector).await,
             Command::Stat(stat) => stat.run(&client).await,
             Command::Acl(acl) => acl.run(&client).await,
         };

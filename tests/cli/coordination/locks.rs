@@ -67,6 +67,33 @@ fn holders_and_waiters_are_listed_on_zookeeper() {
 }
 
 #[test]
+fn rm_keeps_the_queues_of_held_file_locks() {
+    let mut server = Znoded::start();
+    let service = Service::of(&mut server);
+    service.sh("znode create /job x").ok();
+    let mount = Mount::of(&service.server.address(), &[]);
+    let _holder = service.start(&format!("exec flock '{}/job' sleep 1000", mount.display()));
+    let queue = "/znodefs/locks/%2Fjob";
+    service.wait_for_children(queue, 1);
+    let holders = service.client().children(queue);
+
+    for arguments in [
+        "rm -r /znodefs".into(),
+        "rm -rf /znodefs/locks".into(),
+        format!("rm -rf {queue}"),
+        format!("rm -rf {queue}/{}", holders[0]),
+        "-s $ZNODE_SERVERS/znodefs rm -rf /locks".into(),
+        "create /other; znode rm -rf /znodefs /other".into(),
+    ] {
+        let ran = service.sh(&format!("znode {arguments}"));
+        ran.ends_saying(1, &["in use: /job, held by", "znode locks --break"]);
+        assert_eq!(service.client().children(queue), holders);
+    }
+    service.sh("znode locks --break /job && znode rm -r /znodefs && znode rm -rf /znodefs").ok();
+    assert_eq!(service.client().children("/"), ["job", "zookeeper"]);
+}
+
+#[test]
 fn a_queue_that_is_shared_with_curator_gives_a_warning() {
     let mut server = Znoded::start();
     let service = Service::of(&mut server);

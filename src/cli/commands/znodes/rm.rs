@@ -5,16 +5,20 @@ mod batch;
 use std::io::{IsTerminal, Write};
 
 use znodefs::ErrorCode;
-use znodefs::client::Client;
+use znodefs::client::{Client, Operations};
 use znodefs::program::log;
 
 use self::batch::{Removed, Remover};
 use crate::cli::arguments::parse_path_below_root;
+use crate::cli::connector::Connector;
 use crate::cli::failure::Failure;
 use crate::cli::output::shell_word;
+use crate::cli::tree::harm::{self, Harm, Step};
 
 /// The number of deletions between progress updates.
 const PROGRESS_STEP: usize = 1000;
+/// The number of locks that a refusal names.
+const LOCKS_MAX: usize = 10;
 
 /// Delete znodes
 #[derive(Debug, clap::Args)]
@@ -23,7 +27,9 @@ Examples:
   znode rm /app/flag
   znode rm -r /app                 delete a subtree (not atomic)
   znode rm -f /app/a /app/b        ignore missing znodes
-  znode rm --version 3 /app/job    fail if the data changed since version 3")]
+  znode rm --version 3 /app/job    fail if the data changed since version 3
+
+While file locks are held, -r refuses to delete their queues in /znodefs, also with -f.")]
 pub struct RmCommand {
     /// Znodes to delete
     #[arg(value_parser = parse_path_below_root, required = true, value_name = "PATH")]
@@ -41,16 +47,27 @@ pub struct RmCommand {
 
 impl RmCommand {
     /// Deletes each znode, even if others fail.
-    pub async fn run(self, client: &Client) -> Result<(), Failure> {
-        let RmCommand { paths, recursive, version, force } = self;
+    pub async fn run(self, client: &Client, connector: &Connector<'_>) -> Result<(), Failure> {
+        let RmCommand { paths: given, recursive, version, force } = self;
         let mut result = Ok(());
+        let mut fail = |failure| {
+            if let Err(earlier) = std::mem::replace(&mut result, Err(failure)) {
+                let _ = Failure::report(earlier);
+            }
+        };
+        let mut paths = Vec::new();
+        for path in given {
+            if recursive && let Err(refusal) = check_file_locks(client, connector, &path).await {
+                fail(refusal);
+            } else {
+                paths.push(path);
+            }
+        }
+
         let report = |removed: Removed| match removed {
             Err((_, error)) if force && error.code() == Some(ErrorCode::NoNode) => {}
             Err((failed, error)) => {
-                let failure = Failure::operation(&failed, error, |code| hint(&failed, code));
-                if let Err(earlier) = std::mem::replace(&mut result, Err(failure)) {
-                    let _ = Failure::report(earlier);
-                }
+                fail(Failure::operation(&failed, error, |code| hint(&failed, code)));
             }
             Ok(()) => {}
         };
@@ -58,6 +75,40 @@ impl RmCommand {
         remover.remove_all(&paths, report).await;
         result
     }
+}
+
+/// Fails if a subtree has the queues of file locks that are held. Other locks are in the subtree
+/// that the user has named, and scripts delete them on purpose.
+async fn check_file_locks(
+    client: &Client,
+    connector: &Connector<'_>,
+    path: &str,
+) -> Result<(), Failure> {
+    if !harm::has_file_locks(client, path) {
+        return Ok(());
+    }
+    // `--break` is no remedy for a missing permission. The servers check the version after the
+    // permissions, so this deletes nothing.
+    if let Err(error) = client.delete(path, Some(i32::MIN)).await
+        && error.code() == Some(ErrorCode::NoAuth)
+    {
+        return Err(Failure::operation(path, error, |_| None));
+    }
+    let harms = harm::check(client, connector, Step::Remove(path)).await?;
+    let held = harms.iter().filter(|harm| matches!(harm, Harm::HeldLock { .. }));
+    let mut held: Vec<_> = held.map(Harm::text).collect();
+    if held.is_empty() {
+        return Ok(());
+    }
+    if held.len() > LOCKS_MAX {
+        let more = held.split_off(LOCKS_MAX).len();
+        held.push(format!("and {more} more"));
+    }
+    Err(Failure::failed(format!(
+        "{path}: not deleted: mounts keep their file locks there, and these are in use: {} (stop \
+         the holders, or end each lock with 'znode locks --break PATH')",
+        held.join("; ")
+    )))
 }
 
 /// Overwrites the progress line on the terminal.
