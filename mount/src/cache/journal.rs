@@ -15,7 +15,7 @@ const LENGTH_MAX: Limit = Limit::new(4096, 6);
 
 /// A point in the order of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Moment(u64);
+pub struct Moment(u64);
 
 #[derive(Debug)]
 struct Touched {

@@ -23,7 +23,7 @@ pub struct LookupReply {
     /// Distinguishes inodes with the same number.
     pub generation: u64,
     /// The moment as of which the entry is known to be valid, if that is later than the request.
-    pub(crate) as_of: Option<Moment>,
+    pub as_of: Option<Moment>,
 }
 
 impl LookupReply {
