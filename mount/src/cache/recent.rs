@@ -44,7 +44,13 @@ pub(crate) enum Act {
 
 /// The last act of each kind by thread.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Recent(Mutex<HashMap<(ThreadId, Act), Entry>>);
+pub(crate) struct Recent(Mutex<Entries>);
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Entries {
+    #[serde(with = "crate::kernel::state::pairs")]
+    by_act: HashMap<(ThreadId, Act), Entry>,
+}
 
 /// One act of a thread.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -76,7 +82,7 @@ impl Recent {
         asked: Moment,
         now: Duration,
     ) {
-        let mut entries = self.0.lock();
+        let entries = &mut self.0.lock().by_act;
         if entries.len() >= ENTRIES_MAX.get() {
             // Keep the lookups by suffix, which affect inotify events. Other entries only save
             // requests.
@@ -89,7 +95,12 @@ impl Recent {
     }
 
     pub(crate) fn has(&self, thread: ThreadId, act: Act, inode: InodeNo, now: Duration) -> bool {
-        self.0.lock().get(&(thread, act)).and_then(|last| last.moment(act, inode, now)).is_some()
+        self.0
+            .lock()
+            .by_act
+            .get(&(thread, act))
+            .and_then(|last| last.moment(act, inode, now))
+            .is_some()
     }
 
     /// Removes the thread's entry, and returns its moment if it is recent and for this inode.
@@ -100,12 +111,12 @@ impl Recent {
         inode: InodeNo,
         now: Duration,
     ) -> Option<Moment> {
-        self.0.lock().remove(&(thread, act))?.moment(act, inode, now)
+        self.0.lock().by_act.remove(&(thread, act))?.moment(act, inode, now)
     }
 
     /// Removes the thread's entry if it is for this inode, however old, and returns whether it was.
     pub(crate) fn end(&self, thread: ThreadId, act: Act, inode: InodeNo) -> bool {
-        let mut entries = self.0.lock();
+        let entries = &mut self.0.lock().by_act;
         entries.get(&(thread, act)).is_some_and(|entry| entry.inode == inode)
             && entries.remove(&(thread, act)).is_some()
     }
@@ -159,7 +170,7 @@ mod tests {
         for thread in 0..10_000 {
             lookups.record(ThreadId(thread), Act::LookedUp, InodeNo(10), asked, now);
         }
-        assert!(lookups.0.lock().len() <= ENTRIES_MAX.get());
+        assert!(lookups.0.lock().by_act.len() <= ENTRIES_MAX.get());
         let ended =
             [11, 10, 10].map(|inode| lookups.end(ThreadId(1), Act::FoundBySuffix, InodeNo(inode)));
         assert_eq!(ended, [false, true, false]);

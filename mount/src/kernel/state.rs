@@ -4,7 +4,8 @@
 //! A successor reads the state of the release before its own. So a new field needs
 //! `#[serde(default)]`, a renamed one `#[serde(alias)]`, and a removed one must be read for one more
 //! release. A field that is missing or unknown fails the take-over, and the predecessor serves on.
-//! `#[serde(skip)]` marks what ends with the process, such as the state of a task.
+//! `#[serde(skip)]` marks what ends with the process, such as the state of a task. A map whose keys
+//! are tuples or structs needs [`pairs`].
 
 use std::io;
 
@@ -29,6 +30,28 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     match unknown {
         Some(field) => Err(unreadable(format!("unknown field `{field}`"))),
         None => Ok(state),
+    }
+}
+
+/// Encodes a map as a list of pairs, with `#[serde(with)]`. The search for unknown fields cannot
+/// read a key that has parts.
+pub(crate) mod pairs {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(crate) fn serialize<'a, Map, S>(map: &'a Map, serializer: S) -> Result<S::Ok, S::Error>
+    where
+        &'a Map: IntoIterator<Item: Serialize>,
+        S: Serializer,
+    {
+        serializer.collect_seq(map)
+    }
+
+    pub(crate) fn deserialize<'de, Map, D>(deserializer: D) -> Result<Map, D::Error>
+    where
+        Map: IntoIterator<Item: Deserialize<'de>> + FromIterator<Map::Item>,
+        D: Deserializer<'de>,
+    {
+        Ok(Vec::<Map::Item>::deserialize(deserializer)?.into_iter().collect())
     }
 }
 

@@ -61,6 +61,7 @@ struct Owner {
 /// The locks of all owners.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LockTable {
+    #[serde(with = "crate::kernel::state::pairs")]
     owners: BTreeMap<LockKey, Owner>,
 }
 
