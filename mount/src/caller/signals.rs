@@ -35,11 +35,7 @@ pub(crate) async fn interrupted(waiting: Option<ThreadId>) {
         let mut checks = InterruptChecks::default();
         return wait_for(thread, |signals| checks.next_pause(signals)).await;
     };
-    // On a disk, no signal interrupts the request for a free lock. Leave the servers time to grant
-    // one, or a program with a fast timer would restart its call for ever.
-    let earliest = tokio::time::sleep(INTERVAL);
     interrupt.arrived().await;
-    earliest.await;
 }
 
 /// The polling backoff of [`interrupted`] without an INTERRUPT.

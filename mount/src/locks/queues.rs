@@ -11,7 +11,7 @@ use std::time::Duration;
 use fuser::Errno;
 use lru::LruCache;
 use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use znodefs::ErrorCode;
 use znodefs::client::{Error, Operations};
 use znodefs::recipe::lock::{Entering, FirstListing, QueuePosition, leave};
@@ -29,6 +29,9 @@ use take_over::{DuringOutage, TakeOverState, Waiter};
 
 /// The time between checks whether a process has closed a locked file.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a signal waits for the servers to say whether a lock is free.
+const GRANT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// How long the container znode of a lock queue probably still exists after its use. Servers delete
 /// empty containers once a minute.
@@ -172,7 +175,15 @@ impl Queues {
         let Waiter { id, request, .. } = waiter;
         let (_waiting, inherited) = self.begin_waiting(waiter);
         let (result, mut granted) = oneshot::channel();
-        let attempt = PendingLock { queues: self.clone(), queue, id, request, shared_before };
+        let (asked, is_taken) = (self.tree.now(), Arc::new(Notify::new()));
+        let attempt = PendingLock {
+            queues: self.clone(),
+            queue,
+            id,
+            request,
+            shared_before,
+            is_taken: is_taken.clone(),
+        };
 
         if let Some(own) = inherited {
             tokio::spawn(attempt.run(own, None, result));
@@ -194,10 +205,21 @@ impl Queues {
             tokio::spawn(attempt.enter_and_run(entering, listing, result));
         }
 
+        // As on a disk, no signal interrupts the request for a free lock. Otherwise a program with
+        // a fast timer would restart its call for ever.
+        let interrupted_wait = async {
+            interrupted(request.waiting).await;
+            let left = (asked + GRANT_TIME_MAX).saturating_sub(self.tree.now());
+            tokio::select! {
+                biased;
+                () = is_taken.notified() => {}
+                () = self.tree.sleep(left) => {}
+            }
+        };
         tokio::select! {
             biased;
             result = &mut granted => result.unwrap_or(Err(Errno::EIO.into())),
-            () = interrupted(request.waiting) => {
+            () = interrupted_wait => {
                 granted.close();
                 // The lock may have been granted at the same moment.
                 granted.try_recv().unwrap_or(Err(Errno::EINTR.into()))
@@ -345,6 +367,8 @@ struct PendingLock {
     request: LockRequest,
     /// In an upgrade to an exclusive lock, the contender of the owner's shared lock.
     shared_before: Option<LockTicket>,
+    /// Notified once the request must wait.
+    is_taken: Arc<Notify>,
 }
 
 impl PendingLock {
@@ -411,6 +435,7 @@ impl PendingLock {
             Err(error) if !waits => return Err(self.queues.refusal(&self.queue, error)),
             Err(_) => {}
         }
+        self.is_taken.notify_one();
 
         // Two holders of shared locks that both want an exclusive one would deadlock. Release the
         // shared lock first, as flock(2) does.

@@ -1,7 +1,9 @@
 //! Waiting for a lock: order, signals and timeouts.
 
 use nix::sys::signal::Signal;
-use znodefs_tests::{Background, Mount, Server, World, Znoded, on_every_backend, wait_until};
+use znodefs_tests::{
+    Background, Mount, Proxy, Server, World, Znoded, on_every_backend, wait_until,
+};
 
 const LIMIT: std::time::Duration = std::time::Duration::from_secs(20);
 const LOCK: &str = "/znodefs/locks/%2Ff";
@@ -96,6 +98,25 @@ fn a_signal_ends_the_wait_of_a_caller_outside_the_pid_namespace() {
     waiter.process().signal(Signal::SIGTERM);
     assert_eq!(waiter.code(), 128 + Signal::SIGTERM as i32);
     wait_for_contenders(world, 1);
+}
+
+#[test]
+fn a_program_with_a_fast_timer_gets_a_free_lock_from_a_distant_server() {
+    let server = Znoded::start();
+    let link = Proxy::of(&server.address());
+    let far = Mount::of(link.address(), &[]);
+    far.sh("touch f").ok();
+    link.delay(std::time::Duration::from_millis(20));
+    let script = r#"exec /usr/bin/python3 -uc '
+import fcntl, signal
+file = open("f")
+signal.signal(signal.SIGALRM, lambda *_: None)
+signal.siginterrupt(signal.SIGALRM, False)
+signal.setitimer(signal.ITIMER_REAL, 0.005, 0.005)
+fcntl.flock(file, fcntl.LOCK_EX)
+signal.setitimer(signal.ITIMER_REAL, 0)
+print("locked")'"#;
+    Background::start(&far, script).wait_for("locked");
 }
 
 /// Linux gives SIGCHLD to the thread that has started the child.
