@@ -67,7 +67,10 @@ pub async fn copy(
     if !matches!(plan.changes.get(to), Some(Change::Create { .. })) {
         return Err(Failure::failed(format!("{to}: {}", ErrorCode::NodeExists)));
     }
-    let mut harms = harm::check(client, connector, Step::Create { path: to, data: None }).await?;
+    let data = archive.entries.get(to).map(|top| archive.load(top.data)).transpose();
+    let data = data.map_err(|error| failure(&archive, error))?.flatten();
+    let creation = Step::Create { path: to, data: data.as_deref() };
+    let mut harms = harm::check(client, connector, creation).await?;
     harms.extend(plan.objection().map(Harm::NewAccess));
     if moves {
         harms.extend(harm::check(client, connector, Step::Remove(from)).await?);

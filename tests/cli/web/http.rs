@@ -255,6 +255,11 @@ fn a_change_of_type_or_of_a_lock_needs_consent(server: &dyn Server) {
         assert!(accept(&console, edit).contains(part));
     }
 
+    client.create("/text", Some(b"{"));
+    let copy = json!({"call": "copy", "path": "/text", "czxid": czxid(&mut client, "/text"),
+        "target": "/text.json", "moves": false});
+    assert!(accept(&console, copy).contains("not valid JSON"));
+
     client.create("/queue", None);
     let [holder, waiter] = [b"ann", b"bob"].map(|owner| {
         client
