@@ -228,6 +228,8 @@ async fn replay_all(filesystem: &Filesystem) -> Vec<(String, ReplayAction)> {
 async fn a_directory_that_was_replaced_during_an_outage_hides_no_later_entry() {
     let (mount, filesystem) = announcing().await;
     let old = mount.inode("/d/directory").await;
+    // A lookup also answers the next request for attributes.
+    filesystem.getattr(old).await.unwrap();
     filesystem.replayer.survey("/d/directory").await;
     miss(&mount, &filesystem);
     mount.tree.delete("/d/directory");
