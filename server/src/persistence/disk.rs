@@ -214,6 +214,11 @@ pub trait DiskFile: Send {
     /// Makes the bytes and the length durable (fdatasync).
     fn sync_data(&mut self) -> Result<(), DiskError>;
 
+    /// Advises the disk to free the memory that caches the first `length` bytes, which must be
+    /// synced. Later writes then reuse those pages, which is faster than filling new ones, and
+    /// displaces nothing that other programs have cached.
+    fn evict(&self, _length: u64) {}
+
     /// Returns the length in bytes.
     fn length(&self) -> Result<u64, DiskError>;
 }

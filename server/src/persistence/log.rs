@@ -39,6 +39,9 @@ const BUFFER_LENGTH_KEPT_MAX: usize = 8 << 20;
 /// Maximum length of a batch in bytes: the distance of a record to its batch has 32 bits.
 const BATCH_LENGTH_MAX: usize = 1 << 30;
 
+/// Bytes between two evictions from the page cache.
+const EVICTION_INTERVAL_LENGTH: u64 = 4 << 20;
+
 const BACKLOG_SEGMENT_FACTOR: u64 = 4;
 
 #[derive(Clone, Copy, Debug)]
@@ -99,6 +102,8 @@ pub(super) struct ActiveSegment {
     pub(super) allocated: u64,
     /// End of the space already written as zeros.
     pub(super) zeroed: u64,
+    /// End of the records that were evicted from the page cache.
+    pub(super) evicted: u64,
     /// Whether the segment contains a transaction.
     pub(super) has_records: bool,
     /// Whether the next batch is its last, even if there is space for more.
@@ -108,7 +113,16 @@ pub(super) struct ActiveSegment {
 impl ActiveSegment {
     fn new(file: Box<dyn DiskFile>, name: String, end: u64, allocated: u64) -> ActiveSegment {
         let has_records = end > HEADER_LENGTH as u64;
-        ActiveSegment { file, name, end, allocated, zeroed: end, has_records, is_ending: false }
+        ActiveSegment {
+            file,
+            name,
+            end,
+            allocated,
+            zeroed: end,
+            evicted: 0,
+            has_records,
+            is_ending: false,
+        }
     }
 }
 
@@ -228,6 +242,16 @@ impl TxnLog {
             self.pending = Vec::new();
         }
         Ok(self.last)
+    }
+
+    /// Evicts the durable records from the page cache, if enough have gathered. Learners that are
+    /// a little behind get theirs from the core's memory.
+    pub fn evict_durable(&mut self) {
+        let Some(active) = &mut self.active else { return };
+        if self.options.force_sync && active.end - active.evicted >= EVICTION_INTERVAL_LENGTH {
+            active.file.evict(active.end);
+            active.evicted = active.end;
+        }
     }
 
     /// Drops the pending batch.

@@ -7,6 +7,7 @@ mod log;
 mod log_damage;
 mod misdirected_writes;
 mod model;
+mod page_cache;
 mod snapshots;
 mod storage;
 mod thread;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use nix::errno::Errno;
-use nix::fcntl::{FallocateFlags, Flock, FlockArg, fallocate};
+use nix::fcntl::{FallocateFlags, Flock, FlockArg, PosixFadviseAdvice, fallocate, posix_fadvise};
 use nix::sys::statvfs::fstatvfs;
 use tracing::{info, warn};
 
@@ -394,6 +394,12 @@ impl DiskFile for OsFile {
         self.file.sync_data().map_err(self.error(DiskOperation::Sync))?;
         self.syncs.fetch_add(1, Ordering::Relaxed);
         Ok(())
+    }
+
+    fn evict(&self, length: u64) {
+        let advice = PosixFadviseAdvice::POSIX_FADV_DONTNEED;
+        // From the start, since an earlier call has skipped a page that its range ended in.
+        let _ = posix_fadvise(&self.file, 0, length as libc::off_t, advice);
     }
 
     fn length(&self) -> Result<u64, DiskError> {

@@ -445,6 +445,8 @@ impl LogWorker {
                 self.count(txns, start.elapsed());
                 let is_only = txns == 1 && !self.has_work();
                 (self.on_event)(LogEvent::Durable(durable), is_only);
+                // After the event, so that no reply waits for it.
+                self.log.evict_durable();
             }
             Err(error @ LogError::DiskFull { .. }) => {
                 self.halt(error);

@@ -117,6 +117,7 @@ impl SnapshotWriter {
         self.flush()?;
         if let Some(file) = &mut self.file {
             file.sync_data()?;
+            file.evict(self.written);
         }
         let zxid = self.header.zxid;
         let info = SnapshotInfo {
@@ -141,6 +142,7 @@ impl SnapshotWriter {
         if self.written - self.synced >= SYNC_INTERVAL_LENGTH {
             // Only spreads the work: the sync in `finish` covers this one.
             file.sync_data()?;
+            file.evict(self.written);
             self.synced = self.written;
         }
         Ok(())
