@@ -1,8 +1,9 @@
 //! Measures the disk without any server: three processes that each append to a file and sync it, as
 //! three replicas do. Some virtual disks stall under many syncs, and then decide the 99th
-//! percentiles of the writes.
+//! percentiles of the writes. Round trips on loopback are the other thing that a request waits for.
 
-use std::io::Write;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -20,6 +21,9 @@ pub struct SyncTimes {
     pub median: f64,
     pub percentile_99: f64,
     pub percentile_99_9: f64,
+    pub mean: f64,
+    /// The mean time of a round trip between two threads.
+    pub round_trip: f64,
 }
 
 /// Runs the loops at the same time.
@@ -39,7 +43,29 @@ pub fn measure(duration: Duration) -> Result<SyncTimes> {
 
     times.sort_by(f64::total_cmp);
     let at = |per_mille: usize| times[times.len() * per_mille / 1000];
-    Ok(SyncTimes { median: at(500), percentile_99: at(990), percentile_99_9: at(999) })
+    Ok(SyncTimes {
+        median: at(500),
+        percentile_99: at(990),
+        percentile_99_9: at(999),
+        mean: times.iter().sum::<f64>() / times.len() as f64,
+        round_trip: round_trip_ms()?,
+    })
+}
+
+fn round_trip_ms() -> Result<f64> {
+    const ROUND_TRIPS: u32 = 5000;
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let mut client = TcpStream::connect(listener.local_addr()?)?;
+    let (server, _) = listener.accept()?;
+    // It ends when the client is dropped.
+    std::thread::spawn(move || std::io::copy(&mut &server, &mut &server));
+
+    let (start, mut message) = (now(), [0; 100]);
+    for _ in 0..ROUND_TRIPS {
+        client.write_all(&message)?;
+        client.read_exact(&mut message)?;
+    }
+    Ok(start.elapsed().as_secs_f64() * 1e3 / f64::from(ROUND_TRIPS))
 }
 
 /// Appends and syncs for some seconds, and then prints each time in milliseconds.

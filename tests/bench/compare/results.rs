@@ -248,6 +248,25 @@ impl Results {
         )
     }
 
+    /// Returns the sentence with the rates that the disk and loopback allow.
+    fn limits(&self) -> String {
+        let median =
+            |time: fn(&SyncTimes) -> f64| Spread::of(self.bare_syncs.iter().map(time)).median;
+        let (sync, round_trip) = (median(|it| it.mean), median(|it| it.round_trip));
+        // A write through a follower takes three round trips. A handover adds a listing, and its
+        // release finds the disk busy with the last holder's next request.
+        let handovers = 1e3 / (2.0 * sync + 4.0 * round_trip);
+        // Three clients, each with a TCP handshake, two such writes and a read.
+        let sessions = 3e3 / (2.0 * sync + 8.0 * round_trip);
+        format!(
+            "In a bare loop after each round, a sync of three processes took {sync:.3} ms, and a \
+             round trip {round_trip:.3} ms.\nA handover needs 2 syncs and 4 round trips, and a \
+             session 2 and 8. That allows {} handovers and {} sessions per second.\n",
+            number(handovers),
+            number(sessions),
+        )
+    }
+
     fn csv(&self) -> String {
         let mut text = String::from("system,measurement,unit,value,round\n");
         for Sample { system, round, measurement, unit, value } in &self.samples {
@@ -332,11 +351,12 @@ impl Results {
     /// Like [`report`](Self::report), for the results of the shapes.
     pub fn report_shapes(&self, settings: &Settings, update_docs: bool) -> Result<()> {
         let text = format!(
-            "Measured on {}, in a tree of {} znodes:\n\n{}\n{}",
+            "Measured on {}, in a tree of {} znodes:\n\n{}\n{}\n{}",
             machine::date(),
             number(settings.znodes as f64),
             self.conditions(settings),
-            self.shapes_table()
+            self.shapes_table(),
+            self.limits()
         );
         println!("{text}");
         let directory = output_directory(settings)?;

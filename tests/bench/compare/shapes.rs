@@ -9,7 +9,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::Notify;
 use znodefs::CreateMode;
 use znodefs::acl::Acl;
-use znodefs::client::{Client, Error, Operations, PendingResponse};
+use znodefs::client::{Client, ClientOptions, ConnectString, Error, Operations, PendingResponse};
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 
@@ -17,7 +17,7 @@ use crate::compare::measurements::{create_many, throughput};
 use crate::compare::results::Results;
 use crate::compare::system::System;
 use crate::compare::workload::{self, Load};
-use crate::compare::{Settings, shuffled};
+use crate::compare::{Settings, bare_syncs, shuffled};
 
 /// The size of the tree, and the duration of a measurement, unless the options give them.
 pub const ZNODES: usize = 300_000;
@@ -25,6 +25,7 @@ pub const DURATION: Duration = Duration::from_secs(2);
 
 const SMALL: Bytes = Bytes::from_static(&[b'x'; 100]);
 const LARGE: Bytes = Bytes::from_static(&[b'x'; 100_000]);
+const LARGEST: Bytes = Bytes::from_static(&[b'x'; 900_000]);
 
 /// The directories of the shapes, with their numbers of children.
 const DIRECTORIES: [(&str, usize); 6] = [
@@ -53,11 +54,13 @@ pub enum Shape {
     LongListing,
     ChangingListing,
     Lock,
+    Sessions,
     LargeWrites,
+    LargestWrites,
 }
 
 /// The rows of the table.
-const ROWS: [(Shape, &str, Load); 8] = [
+const ROWS: [(Shape, &str, Load); 10] = [
     (Shape::Mixed, "45 % reads, 45 % listings of 100 children, 10 % writes", Load::DEFAULT),
     (Shape::SyncAndRead, "`sync` and read, 25 pairs in flight", Load { clients: 10, window: 50 }),
     (Shape::Creations, "creations of 100 bytes", Load::DEFAULT),
@@ -69,7 +72,9 @@ const ROWS: [(Shape, &str, Load); 8] = [
         Load { clients: 4, window: 16 },
     ),
     (Shape::Lock, "handovers of a lock among 30 clients", Load { clients: 10, window: 1 }),
+    (Shape::Sessions, "sessions that read once, 3 at a time", Load { clients: 1, window: 1 }),
     (Shape::LargeWrites, "writes of 100 kB", Load { clients: 4, window: 8 }),
+    (Shape::LargestWrites, "writes of 900 kB", Load { clients: 2, window: 2 }),
 ];
 
 /// What a request counts as.
@@ -119,7 +124,8 @@ impl Shape {
             }
             Shape::ChangingListing => list("/changing"),
             Shape::LargeWrites => write(set(&format!("/large/{}", number % SPREAD), LARGE)),
-            Shape::Lock => unreachable!("its requests depend on replies: see `lock_once`"),
+            Shape::LargestWrites => write(set(&format!("/large/{}", number % 10), LARGEST)),
+            Shape::Lock | Shape::Sessions => unreachable!("its requests depend on replies"),
         }
     }
 }
@@ -150,6 +156,13 @@ pub async fn lock_once(client: &Client, events: &Notify) -> Result<(), Error> {
     }
 }
 
+/// Opens a session, reads a znode, and closes the session.
+pub async fn session_once(servers: &ConnectString, options: &ClientOptions) -> Result<(), Error> {
+    let client = Client::connect(servers, options.clone()).await?;
+    client.get_data("/small/0", false).await?;
+    client.close().await
+}
+
 /// Measures all shapes in rounds, after one that warms the virtual machines up.
 pub fn measure(runtime: &Runtime, settings: &Settings, systems: &mut [System]) -> Result<Results> {
     let mut results = Results::default();
@@ -175,6 +188,9 @@ pub fn measure(runtime: &Runtime, settings: &Settings, systems: &mut [System]) -
                     runtime.block_on(remove_created(&system.ensemble.connect_string()))?;
                 }
             }
+        }
+        if round > 0 {
+            results.add_bare_syncs(bare_syncs::measure(settings.duration)?);
         }
     }
     Ok(results)

@@ -13,11 +13,11 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use znodefs::CreateMode;
 use znodefs::acl::Acl;
-use znodefs::client::{Client, ClientOptions, Delivery, Operations};
+use znodefs::client::{Client, ClientOptions, Delivery, Error, Operations};
 use znodefs_tests::deadline::pause;
 
 use crate::compare::now;
-use crate::compare::shapes::{Counted, Shape, lock_once};
+use crate::compare::shapes::{Counted, Shape, lock_once, session_once};
 use crate::tls::Certificates;
 
 /// The znodes that clients read and write.
@@ -100,15 +100,19 @@ impl Workload {
                     signal.notify_one();
                 }
             };
-            let client = runtime.block_on(Client::connect_with_sink(&servers, options, sink))?;
-            anyhow::Ok((client, events))
+            let client =
+                runtime.block_on(Client::connect_with_sink(&servers, options.clone(), sink))?;
+            anyhow::Ok((client, events, servers, options))
         };
         let connected: Result<Vec<_>> = (0..load.clients * servers.len()).map(connect).collect();
-        let start = |(client, events): (Client, Arc<Notify>)| {
+        let start = |(client, events, servers, options): (Client, Arc<Notify>, _, _)| {
             let (counts, stops) = (Arc::clone(&counts), Arc::clone(&stops));
             runtime.spawn(async move {
                 match shape {
-                    Shape::Lock => contend(&client, &events, &counts, &stops).await,
+                    Shape::Lock => repeat(|| lock_once(&client, &events), &counts, &stops).await,
+                    Shape::Sessions => {
+                        repeat(|| session_once(&servers, &options), &counts, &stops).await
+                    }
                     _ => send(&client, load.window, shape, &counts, &stops).await,
                 }
                 // Otherwise the session expires.
@@ -163,12 +167,16 @@ async fn send(client: &Client, window: usize, shape: Shape, counts: &Counts, sto
     }
 }
 
-/// Takes and releases the lock in a loop. After an error, the end of the session must release it.
-async fn contend(client: &Client, events: &Notify, counts: &Counts, stops: &AtomicBool) {
+/// Repeats a step until it fails. The end of the session must then release a lock.
+async fn repeat<Step: Future<Output = Result<(), Error>>>(
+    step: impl Fn() -> Step,
+    counts: &Counts,
+    stops: &AtomicBool,
+) {
     while !stops.load(Ordering::Relaxed) {
-        match tokio::time::timeout(options().session_timeout, lock_once(client, events)).await {
+        match tokio::time::timeout(options().session_timeout, step()).await {
             Ok(Ok(())) => counts.writes.fetch_add(1, Ordering::Relaxed),
-            failure => return eprintln!("a client has stopped contending: {failure:?}"),
+            failure => return eprintln!("a client has stopped: {failure:?}"),
         };
     }
 }
