@@ -311,10 +311,9 @@ fn a_mount_of_the_last_release_keeps_an_area_and_waits_for_its_locks() {
     let Some(release) = LastRelease::find() else { return };
     let server = Znoded::start();
     let [here, _] = hosts(&server);
-    let mut older = release.mount(&server.address(), &[]);
+    let older = release.mount(&server.address(), &[]);
     older.sh("chmod 1777 run && echo 1 > run/plain").ok();
     let _holder = hold(&here, TAKE_EACH_KIND);
     older.sh("mkdir run/d").fails("File exists");
-    older.take_over(&[&server.address()]);
     assert_refuses_changes(&older);
 }

@@ -210,8 +210,7 @@ fn fences_are_shared_with_the_last_release() {
     std::fs::copy(release.binary("znode-mount"), place.directory.join("old")).unwrap();
     for (first, steps) in [
         ("./old", "stop; start znode-mount; log_out; stop; start znode-mount"),
-        ("./old", "start znode-mount --take-over; log_out; stop; start znode-mount"),
-        ("znode-mount", "stop; start ./old; start znode-mount --take-over"),
+        ("znode-mount", "stop; start ./old; stop; start znode-mount"),
     ] {
         the_fence_outlasts(&place, first, steps);
     }

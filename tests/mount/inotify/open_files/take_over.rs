@@ -7,7 +7,7 @@ use crate::fixture::Inotifywait;
 
 #[test]
 fn what_the_last_release_has_buffered_is_seen_after_a_take_over() {
-    let Some(release) = LastRelease::find() else { return };
+    let Some(release) = LastRelease::for_take_over() else { return };
     let server = Znoded::start();
     let address = server.address();
     let mut mount = release.mount(&address, &[]);

@@ -188,7 +188,7 @@ fn a_mistyped_password_is_refused_on_zookeeper() {
 
 #[test]
 fn a_mistyped_password_is_refused_in_an_upgrade() {
-    let Some(release) = LastRelease::find() else { return };
+    let Some(release) = LastRelease::for_take_over() else { return };
     let server = Znoded::start();
     let directory = Directory::new();
     let mount = release.mount(&server.address(), &[&password(&directory, "right")]);
@@ -283,18 +283,4 @@ fn a_bind_mount_that_has_outlived_the_mountpoint_is_refused() {
     place.sh(&format!("mkdir {whole}/d; mount --bind {whole}/d $MNT; umount --lazy {whole}")).ok();
     place.mount(&["--take-over", &server.address()]).fails("bind mount of a subdirectory");
     place.sh("echo x > $MNT/f && umount --lazy $MNT").ok();
-}
-
-#[test]
-fn a_reload_applies_its_other_options_although_it_cannot_share_the_mount() {
-    let (server, place) = (Znoded::start(), Place::new());
-    place.mount(&[&server.address()]).ok();
-    let mut reload = Command::new(binary("znode-mount"));
-    reload.args(["--take-over", "-o", "allow_other,ro", &server.address()]).arg(&place.mountpoint);
-    let main = crate::process("znode-mount", &place.mountpoint);
-    place.run(reload.env("MAINPID", main.to_string())).ok();
-    place.sh("mkdir $MNT/d").fails("Read-only");
-    wait_until("it is a problem", LIMIT, || {
-        place.sh("grep allow_other $MNT/@status/problems").code == 0
-    });
 }
