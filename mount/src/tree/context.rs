@@ -72,6 +72,12 @@ impl CallProgress {
         self.changes.store(0, Ordering::Relaxed);
     }
 
+    /// Records that one of the changes was not applied.
+    pub(super) fn discount_change(&self) {
+        let less = |changes: usize| changes.checked_sub(1);
+        let _ = self.changes.try_update(Ordering::Relaxed, Ordering::Relaxed, less);
+    }
+
     pub(crate) fn take_lost_reply(&self) -> Option<LostReply> {
         self.lost_reply.lock().take()
     }

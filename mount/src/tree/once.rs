@@ -28,7 +28,7 @@ use znodefs::{Acl, CreateMode, Permissions, SessionId, Stat, Zxid};
 use super::binding::Assumptions;
 use super::catch_up::set_caught_up;
 use super::change::{next_version, unknown_outcome};
-use super::{NO_WATCH, Target, Tree};
+use super::{CallProgress, NO_WATCH, Target, Tree};
 use crate::failure::{Failure, Result, Unless};
 use crate::kernel::mutex::Mutex;
 use crate::naming::MARKER_PREFIX;
@@ -147,6 +147,9 @@ impl Tree {
             };
             if is_in_doubt && let Some(stat) = self.find_applied(&marker, operations).await? {
                 return Ok(Some(self.reuse_marker(marker, stat, Vec::new())));
+            }
+            if was_lost && let Some(call) = CallProgress::current() {
+                call.discount_change();
             }
             // Operation 0 sets the marker. After any other failure the marker is unchanged, and can
             // be reused.

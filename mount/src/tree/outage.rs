@@ -7,8 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::Errno;
-use znodefs::client::Error;
-use znodefs::wire::Request;
+use znodefs::client::{Error, Reply};
+use znodefs::wire::response::MultiResult;
+use znodefs::wire::{Request, Response};
 
 use super::{CallProgress, PendingReply, Tree};
 use crate::failure::Result;
@@ -23,7 +24,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Counts a change in the current [`CallProgress`], unless the client times out before it has sent
-/// the change.
+/// the change, or the servers refuse it.
 pub(super) fn counted(request: &Request<'_>, reply: PendingReply) -> PendingReply {
     use Request::*;
     let is_change = match request {
@@ -38,8 +39,16 @@ pub(super) fn counted(request: &Request<'_>, reply: PendingReply) -> PendingRepl
     attempt.changes.fetch_add(1, Ordering::Relaxed);
     Box::pin(async move {
         let result = reply.await;
-        if let Err(Error::TimedOut { .. }) = result {
-            attempt.changes.fetch_sub(1, Ordering::Relaxed);
+        let is_unapplied = match &result {
+            Ok(Reply { response: Response::Multi(results), .. }) => {
+                results.iter().any(|result| matches!(result, MultiResult::Error(_)))
+            }
+            Ok(_) => false,
+            Err(error @ Error::Service { .. }) => !error.is_outcome_unknown(),
+            Err(error) => matches!(error, Error::TimedOut { .. }),
+        };
+        if is_unapplied {
+            attempt.discount_change();
         }
         result
     })

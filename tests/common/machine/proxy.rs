@@ -61,11 +61,15 @@ pub enum Severance {
     BeforeMulti(&'static str),
     /// The server gets that multi, and its reply is lost.
     AfterMulti(&'static str),
+    /// Another client creates this path just before a multi that contains it. The outage begins at the
+    /// request after that multi.
+    AfterLostRace(&'static str),
 }
 
 impl Severance {
     fn is_due(self, frame: &[u8], is_multi: bool) -> bool {
-        let (Severance::BeforeMulti(text) | Severance::AfterMulti(text)) = self else {
+        use Severance::{AfterLostRace, AfterMulti, BeforeMulti};
+        let (BeforeMulti(text) | AfterMulti(text) | AfterLostRace(text)) = self else {
             return true;
         };
         is_multi && frame.windows(text.len()).any(|bytes| bytes == text.as_bytes())
@@ -364,7 +368,11 @@ fn forward_requests(client: &TcpStream, server: &TcpStream, flags: &Arc<Flags>) 
             let is_due =
                 |severance: &mut Severance| !is_greeting && severance.is_due(&frame, is_multi);
             let severance = flags.severance.lock().expect("no panic").take_if(is_due);
-            if let Some(severance) = severance {
+            if let Some(Severance::AfterLostRace(path)) = severance {
+                let address = server.peer_addr().expect("a connection").to_string();
+                crate::WireClient::connect(&address).create(path, None);
+                *flags.severance.lock().expect("no panic") = Some(Severance::Now);
+            } else if let Some(severance) = severance {
                 flags.is_severed.store(true, Ordering::Relaxed);
                 let _ = client.shutdown(Shutdown::Both);
                 if matches!(severance, Severance::AfterMulti(_)) {
