@@ -96,7 +96,7 @@ async fn spawn<T: Default + Send + 'static>(
 
 /// A process has no command line between the replacement of its memory and the start of the new
 /// program.
-fn is_in_execve(thread: ThreadId) -> bool {
+pub(super) fn is_in_execve(thread: ThreadId) -> bool {
     read_proc(thread, "cmdline").is_some_and(|line| line.is_empty())
 }
 

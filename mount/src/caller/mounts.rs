@@ -89,8 +89,10 @@ pub(crate) fn foreign_mounts_of(device: (u32, u32)) -> Vec<MountEntry> {
     let namespace = |process: &Path| std::fs::read_link(process.join("ns/mnt")).ok();
     let mut seen: HashSet<_> = namespace(Path::new("/proc/self")).into_iter().collect();
     let mut found = Vec::new();
-    for process in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let process = process.path();
+    // The links of a process in execve(2) cannot be read, and it may be waiting for this mount.
+    for pid in super::numbers_in("/proc").filter(|pid| !super::execve::is_in_execve(ThreadId(*pid)))
+    {
+        let process = PathBuf::from(format!("/proc/{pid}"));
         if !namespace(&process).is_some_and(|namespace| seen.insert(namespace)) {
             continue;
         }

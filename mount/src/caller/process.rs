@@ -248,12 +248,18 @@ impl Proc {
         };
         // An ancestor process at the same nesting depth is in the same PID namespace.
         let ancestor = self.lineage(thread).into_iter().map(|process| process.pid).find(has_pid);
-        let namespace = |ours: RawPid| std::fs::read_link(format!("/proc/{ours}/ns/pid")).ok();
+        let namespace = |ours: RawPid| {
+            execve::unless_avoided(&[ThreadId(ours)], || {
+                std::fs::read_link(format!("/proc/{ours}/ns/pid"))
+            })?
+            .ok()
+        };
         let other = || {
             let wanted = namespace(thread.as_pid())?;
+            // `status` first, which never waits. Few processes have that PID.
             numbers_in("/proc")
-                .filter(|ours| namespace(*ours).as_ref() == Some(&wanted))
-                .find(has_pid)
+                .filter(has_pid)
+                .find(|ours| namespace(*ours).as_ref() == Some(&wanted))
         };
         ancestor.or_else(other).ok_or(Errno::ESRCH)
     }

@@ -2,7 +2,8 @@
 //! On some kernels, reads of `/proc` wait for the call meanwhile: `scripts/campaigns/test-kernels`
 //! runs these tests there.
 
-use znodefs_tests::{Background, Feature, Mount, Server, Znoded, binary, wait_until};
+use nix::sys::signal::Signal;
+use znodefs_tests::{Background, Feature, Mount, Server, Znoded, binary, wait_for, wait_until};
 
 use crate::{LIMIT, Place, processes};
 
@@ -73,6 +74,34 @@ fn a_holder_calls_exec_while_its_job_writes_to_the_same_log() {
     assert_eq!(mount.sh("flock lock cat log").ok(), "parent job");
 }
 
+#[test]
+fn a_container_names_a_process_while_another_hangs_in_exec() {
+    if !Feature::PidNamespaces.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let [mount, mut hung] = [(); 2].map(|()| Mount::of(&server.address(), &[]));
+    let program = r#"exec python3 -uIS -c 'import os, signal
+f = open("f", "w"); f.write("x"); f.flush()
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1]); print("open")
+signal.sigwait([signal.SIGUSR1]); os.execv("/bin/true", ["true"])'"#;
+    let mut program = Background::start(&hung, program);
+    program.wait_for("open");
+    hung.process().signal(Signal::SIGSTOP);
+    program.process().signal(Signal::SIGUSR1);
+    // Kernels differ in whether it has the new command line by then.
+    let line = format!("/proc/{}/cmdline", program.process().pid());
+    let has_left = || !std::fs::read(&line).unwrap().starts_with(b"python3");
+    let is_in_execve = wait_for(LIMIT, || has_left().then_some(())).is_some();
+
+    // Not an ancestor, so the mount must search for it.
+    let script = "exec unshare -pf --mount-proc sh -c 'sleep 1000 & mkdir x@pid=$!'";
+    let status = Background::start(&mount, script).process().wait(LIMIT);
+    hung.process().signal(Signal::SIGCONT);
+    assert!(is_in_execve);
+    assert!(status.is_some_and(|status| status.success()), "{status:?}");
+}
+
 /// Shows on any kernel that the mount would not wait for the caller.
 #[test]
 fn a_close_reads_only_what_does_not_wait_for_exec() {
@@ -102,7 +131,7 @@ signal.sigwait([signal.SIGUSR1]); os.execv("/bin/true", ["true"])'"#;
     program.wait_for("open");
     let trace = || std::fs::read_to_string(place.directory.join("trace")).unwrap();
     let before = trace().len();
-    program.process().signal(nix::sys::signal::Signal::SIGUSR1);
+    program.process().signal(Signal::SIGUSR1);
     assert_eq!(program.code(), 0);
 
     place.sh("umount $MNT").ok();
