@@ -268,6 +268,11 @@ fn status_of(thread: ThreadId) -> Option<Status> {
     Status::from_buf_read(read_proc(thread, "status")?.as_bytes()).ok()
 }
 
+/// Returns whether the main thread of a process has exited. Other threads may be left.
+pub(crate) fn has_begun_to_exit(process: ThreadId) -> bool {
+    status_of(process).is_some_and(|status| status.state.starts_with('Z'))
+}
+
 /// Returns a text that differs after each start of the machine.
 pub(crate) fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()

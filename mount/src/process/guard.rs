@@ -9,7 +9,9 @@
 //! process dies. It never touches mounts other than its own, even at the same path. The mount
 //! process sends commands to its standard input. The guard detects the death with a pidfd, since
 //! other processes may have inherited the pipe. In a service, its [`watchdog`] also notices a hang.
+//! [`stuck_exit`] helps a killed process that cannot exit.
 
+mod stuck_exit;
 mod watchdog;
 
 use std::ffi::OsString;
@@ -178,6 +180,7 @@ enum GuardRequest {
 pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
     let Some(guarded) = ROLE.enter(arguments) else { return ExitCode::from(2) };
     detach_unless_automounted(Path::new(&arguments[2]));
+    stuck_exit::subscribe();
     let log = match arguments.get(3) {
         None => LogTarget::StandardError,
         Some(name) if name == "--syslog" => LogTarget::Syslog,
@@ -192,6 +195,8 @@ pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
     }
     let session =
         Arc::new(GuardSession { mountpoint: (&arguments[2]).into(), ..GuardSession::default() });
+    let watched = session.clone();
+    std::thread::spawn(move || stuck_exit::watch(guarded, || watched.armed.get().copied()));
     let command_loop = session.clone();
     let command_loop = std::thread::spawn(move || command_loop.serve_commands(guarded));
     match death {

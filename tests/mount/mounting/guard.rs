@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::signal::Signal;
 use znodefs_tests::deadline::Deadline;
-use znodefs_tests::{Feature, Mount, Process, Server, Shell, WireClient, Znoded, wait_until};
+use znodefs_tests::{
+    Background, Feature, Mount, Process, Proxy, Server, Shell, WireClient, Znoded, wait_until,
+};
 
 use crate::{LIMIT, Place, process, processes, send, wait_until_ended};
 
@@ -25,6 +27,38 @@ fn a_killed_mount_is_replaced() {
     place.sh("umount $MNT").ok();
     assert!(!place.is_mounted(), "no dead mount is left below");
     wait_until_ended("znode-guard", &place.mountpoint);
+}
+
+/// After a lost connection the mount expires the names in `d`, for which the kernel needs the lock that
+/// the lookup holds.
+#[test]
+fn a_killed_mount_ends_while_a_notification_waits_for_a_lookup() {
+    // Others need fusectl for that.
+    if !Feature::Root.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let link = Proxy::of(&server.address());
+    let mut mount = Mount::of(link.address(), &["-o", "hard"]);
+    WireClient::connect(&server.address()).create("/d", None);
+    mount.sh("sync -d .; touch d/known").ok();
+    link.fall_silent();
+    let mut lookup =
+        Background::start(Path::new("/"), &format!("exec stat {}/d/unknown", mount.display()));
+    let has_thread = |process: u32, lines: &[&str]| {
+        let threads = std::fs::read_dir(format!("/proc/{process}/task")).unwrap().flatten();
+        let mut all =
+            threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("status")));
+        all.any(|status| lines.iter().all(|line| status.contains(line)))
+    };
+    let is_asleep = ["Name:\tstat\n", "State:\tS"];
+    wait_until("the lookup waits", LIMIT, || has_thread(lookup.process().pid(), &is_asleep));
+    link.cut();
+    wait_until("the mount waits", LIMIT, || has_thread(mount.process().pid(), &["State:\tD"]));
+
+    mount.restart(Signal::SIGKILL, &[&server.address()]);
+    assert_ne!(lookup.code(), 0);
+    assert_eq!(mount.sh("ls d").ok(), "known\n");
 }
 
 /// Programs continue while the mount process is repeatedly killed and restarted. None of their

@@ -7,7 +7,6 @@ use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::mount::{MntFlags, umount2};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getppid};
@@ -18,8 +17,8 @@ use crate::process::kernel_mount::MountIdentity;
 /// The guard waits in steps of this length, so that a pause of the machine, however long, counts as
 /// one step. It exceeds the time between two heartbeats, so that no step ends while the mount works.
 const STEP: Duration = Duration::from_secs(6);
-/// The time between the escalating steps against a hung mount: notify systemd, send SIGKILL, force the
-/// unmount.
+/// The time between the escalating steps against a hung mount: notify systemd, send SIGKILL, abort the
+/// connection.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// Waits for the next command of the mount process, and ends the process if none comes within
@@ -42,11 +41,10 @@ pub(super) fn watch(
     // Kill the process ourselves: systemd may itself be blocked on the hung mount.
     let _ = kill(process, Signal::SIGKILL);
     if hangs_for(GRACE)
-        && let Some(place) = mount.and_then(|mount| mount.locate())
+        && let Some(mount) = mount
     {
-        // The process has survived SIGKILL: one of its threads is blocked in the kernel behind an
-        // unanswered FUSE request. MNT_FORCE aborts that request.
-        let _ = umount2(&place, MntFlags::MNT_FORCE | MntFlags::UMOUNT_NOFOLLOW);
+        // Even the main thread has survived SIGKILL, behind an unanswered FUSE request.
+        let _ = super::stuck_exit::abort(*mount);
     }
 }
 
