@@ -10,6 +10,8 @@ pub mod descriptors;
 #[doc(hidden)]
 pub mod dry_run;
 #[doc(hidden)]
+pub mod handover;
+#[doc(hidden)]
 pub mod help;
 #[doc(hidden)]
 pub mod helper;

@@ -158,6 +158,11 @@ impl Served {
         Ok(())
     }
 
+    /// Tells the jobs of `znode fs flock` that the mount stops, and waits a moment for them to end.
+    pub(crate) async fn end_jobs(&self) {
+        self.filesystem.locks.wait_for_jobs().await;
+    }
+
     /// Commits appends to files that are still open. Call it before closing the session.
     pub(crate) async fn commit_at_stop(&self) {
         files::commit_at_stop(&self.filesystem).await;

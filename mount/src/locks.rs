@@ -5,11 +5,13 @@
 pub(crate) mod ephemerals;
 mod fences;
 pub(crate) mod holder;
+mod in_flight;
 pub(crate) mod leftovers;
 pub(crate) mod queues;
 mod refusals;
 pub(crate) mod registry;
 pub(crate) mod saved;
+mod stop;
 pub(crate) mod table;
 pub(crate) mod take_back;
 pub(crate) mod unfenced;
@@ -27,9 +29,9 @@ use crate::caller::processes::{Opening, ProcessId, Processes};
 use crate::failure::{Attempt, Failure, Result};
 use crate::kernel::mutex::{Mutex, MutexGuard, order};
 use crate::kernel::{InodeNo, NO_THREAD, ThreadId};
-use crate::tree::Tree;
 use crate::tree::own_znode::OwnZnode;
 use crate::tree::rename::NewStats;
+use crate::tree::{CallProgress, Tree};
 use holder::{HOLDER_GRACE_PERIOD, LockedFile};
 use queues::Queues;
 use registry::{Lock, LockId, Registry, ids};
@@ -55,6 +57,7 @@ pub(crate) struct Locks {
     /// left.
     background_tasks: Arc<()>,
     deletions: Mutex<Vec<Weak<OwnZnode>>>,
+    in_flight: Mutex<Vec<in_flight::InFlight>>,
     creations: Mutex<Vec<take_back::Creation>>,
     leftovers: Mutex<leftovers::Leftovers>,
     ephemerals: Mutex<ephemerals::Ephemerals, order::Ephemerals>,
@@ -113,6 +116,7 @@ impl Locks {
             verified: AtomicU64::new(0),
             background_tasks: Arc::default(),
             deletions: Mutex::default(),
+            in_flight: Mutex::default(),
             creations: Mutex::default(),
             leftovers: Mutex::default(),
             ephemerals: Mutex::default(),
@@ -231,6 +235,10 @@ impl Locks {
         };
 
         set_leaving(true);
+        self.registry().count_release();
+        if let Some(call) = CallProgress::current() {
+            call.note_release();
+        }
         let change = self.tree.bound_to(Some(self.tree.live_session()), change);
         let holder = self.held_by(thread, |_| own.into_iter().collect());
         let (result, fences) = tokio::join!(biased; change, holder);

@@ -252,6 +252,7 @@ async fn simulate(settings: Settings, idle: Idle) -> Outcome {
         stale::run_outage(&world, &idle, &mounts[0]).await;
     }
     scripts::failed_calls::run(&world, &idle, &mounts).await;
+    scripts::killed_changes::run(&world, &idle, &mounts).await;
     world.outcome(&mounts)
 }
 

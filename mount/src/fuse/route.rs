@@ -92,7 +92,7 @@ impl Router {
 
     /// Serves a call, with the waits and retries of `-o hard`. Every call passes through here. A
     /// killed process cannot exit before its reply, so it gets EINTR at once, while the work
-    /// continues so that no commit is cut short.
+    /// continues so that no commit is cut short. `locks/in_flight.rs` keeps it within its lock.
     pub(crate) async fn serve(
         &self,
         fs: &Filesystem,

@@ -180,6 +180,10 @@ impl Locks {
         retaken: Option<String>,
         change: impl Future<Output = Result<T>>,
     ) -> Result<T> {
+        if self.registry().all().next().is_none() {
+            return change.await;
+        }
+        let change = Box::pin(self.track(thread, change));
         if !self.is_fencing || self.registry().fenced().next().is_none() {
             return change.await;
         }

@@ -179,6 +179,15 @@ pub(crate) struct Registry {
     takers: BTreeMap<LockId, ProcessId>,
     /// The lost and fenced locks whose holders have looked up their names, and found them gone.
     pub looked_up: BTreeSet<LockId>,
+    /// The file locks whose holders check them, as `znode fs flock` does.
+    #[serde(default)]
+    checked: BTreeSet<LockId>,
+    /// How long a mount that stops waits for those holders.
+    #[serde(skip)]
+    pub stop_deadline: Option<Duration>,
+    /// Increases whenever a lock is about to be released, has ended or is lost.
+    #[serde(skip)]
+    releases: u64,
     /// Dropping a lock's sender cancels the task that waits for the lock's process to exit.
     #[serde(skip)]
     tasks: BTreeMap<LockId, oneshot::Sender<()>>,
@@ -189,6 +198,24 @@ pub(crate) struct Registry {
 impl Registry {
     pub(crate) fn generation(&self) -> u64 {
         self.generation
+    }
+
+    pub(crate) fn releases(&self) -> u64 {
+        self.releases
+    }
+
+    pub(crate) fn count_release(&mut self) {
+        self.releases += 1;
+    }
+
+    pub(crate) fn note_check(&mut self, id: LockId) {
+        if self.locks.contains_key(&id) {
+            self.checked.insert(id);
+        }
+    }
+
+    pub(crate) fn has_checked_lock(&self) -> bool {
+        self.checked.iter().any(|id| !self.locks[id].is_lost())
     }
 
     pub(crate) fn get(&self, id: LockId) -> Option<&Lock> {
@@ -330,8 +357,8 @@ impl Registry {
             fenced: self.fenced.clone(),
             takers: self.takers.clone(),
             looked_up: self.looked_up.clone(),
-            tasks: BTreeMap::new(),
-            store: None,
+            checked: self.checked.clone(),
+            ..Registry::default()
         }
     }
 
@@ -381,6 +408,7 @@ impl Registry {
         if let Some(lock) = self.get(id) {
             lock.fence.raise();
         }
+        self.count_release();
         self.generation += 1;
     }
 
@@ -398,7 +426,9 @@ impl Registry {
     pub(crate) fn end(&mut self, id: LockId) -> Option<Lock> {
         self.unfence(id);
         self.tasks.remove(&id);
+        self.checked.remove(&id);
         let lock = self.locks.remove(&id)?;
+        self.count_release();
         self.by_path.remove(&(lock.path.clone(), id));
         Some(lock)
     }

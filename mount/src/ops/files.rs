@@ -412,6 +412,10 @@ pub(crate) async fn read(
     length: usize,
 ) -> Result<Bytes> {
     file.check_lock(fs.tree.session_id())?;
+    let lock = file.lock_mark().as_ref().map(|mark| mark.fence.id);
+    if let Some(id) = lock {
+        fs.locks.note_read(id, offset)?;
+    }
     for other in fs.files.of(file.inode) {
         if !std::ptr::eq(&*other, file) {
             other.value_seen();

@@ -51,6 +51,7 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
     if let Some(fence) = &converted {
         require(!is_lost(fence), Errno::ESTALE)?;
         if request.mode == LockMode::Shared {
+            fs.locks.finish_changes_under(fence.id).await;
             // A downgrade to a shared lock lets readers in, so commit first.
             commit(fs, Trigger::Unlock, caller.thread, key.inode, Some(&file)).await?;
             fs.committer.commit_under(fence).await?;
@@ -192,6 +193,7 @@ pub(crate) async fn unlock(
     let path = fs.cache.inode(key.inode)?.path;
     let file = fs.files.get(handle);
 
+    fs.locks.finish_changes_under(fence.id).await;
     hard::commit_before_unlock(fs, key).await?;
     let has_data = file.as_ref().is_some_and(|file| file.state().has_data());
     let committed = commit(fs, Trigger::Unlock, caller.thread, key.inode, file.as_deref()).await;

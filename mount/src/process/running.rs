@@ -377,6 +377,8 @@ impl<'a> RunningMount<'a> {
     pub(super) async fn stop(self, signals: &mut StopSignals) -> ExitCode {
         let mut status = ExitCode::SUCCESS;
         service_manager::stopping();
+        // Before the unmount, so that their cleanups find the tree and not the directory below.
+        self.kernel.mount.served.end_jobs().await;
         self.kernel.mount.served.stop_replay().await;
         if !self.kernel.mount.served.is_finished() || self.is_mounted() {
             if let Err(error) = self.unmount(signals).await {
@@ -423,6 +425,7 @@ impl<'a> RunningMount<'a> {
     }
 
     async fn close(self) {
+        self.kernel.mount.served.end_jobs().await;
         within_limit("committing open files", self.kernel.mount.served.commit_at_stop()).await;
         within_limit("closing the session", self.kernel.mount.client.close()).await;
         if let Some(replica) = self.replica {

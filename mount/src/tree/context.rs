@@ -51,6 +51,8 @@ pub(crate) struct CallProgress {
     pub(super) lost_reply: Mutex<Option<LostReply>>,
     /// Whether the caller gets an error, whatever becomes of the attempt's changes.
     has_failed: AtomicBool,
+    /// Whether the call removes or renames a lock.
+    is_release: AtomicBool,
 }
 
 impl CallProgress {
@@ -84,6 +86,15 @@ impl CallProgress {
 
     pub(crate) fn fail(&self) {
         self.has_failed.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_release(&self) {
+        self.is_release.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the call goes on without its caller, and is not the cleanup of a lock.
+    pub(crate) fn is_orphan(&self) -> bool {
+        self.has_failed() && !self.is_release.load(Ordering::Relaxed)
     }
 
     pub(crate) fn has_failed(&self) -> bool {

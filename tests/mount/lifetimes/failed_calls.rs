@@ -234,6 +234,66 @@ fn a_killed_callers_registration_stays() {
     kill(server, 1, ":", "mkdir d1/job@eph").assert_listed_while_it_exists();
 }
 
+/// The next holder's `ls` must show the final state.
+#[test]
+fn a_killed_holders_change_does_not_land_after_the_release() {
+    let server = &Znoded::start();
+    let other = Mount::of(&server.address(), &[]);
+    let flock = "flock lock ls data";
+    let mkdir = "until mkdir lock@eph 2> /dev/null; do :; done; sync -d .; ls data";
+    let cases = [
+        ("exec flock -F lock mv data/new data/job", flock),
+        ("mkdir lock@pid=$$ && exec mkdir data/job", mkdir),
+    ];
+    for (number, (holder, next)) in cases.into_iter().enumerate() {
+        let host = Host::new(server, number, "timeout=30s", "mkdir data; echo 1 > data/new");
+        host.proxy.sever(BeforeMulti("/job"));
+        let mut holder =
+            Background::in_shell(&host.mount.shell(), &format!("cd d{number}; {holder}"));
+        host.wait_until_severed();
+        holder.process().kill();
+
+        let enter = format!("sync -d .; cd d{number}");
+        let mut next = Background::in_shell(&other.shell(), &format!("{enter}; {next}"));
+        host.proxy.delay(std::time::Duration::from_millis(100));
+        host.mend();
+        assert_eq!(next.code(), 0);
+        host.mount.sh(&format!("cd d{number}; mkdir data/later; rmdir data/later")).ok();
+        assert_eq!(next.process().log_text(), other.sh(&format!("{enter}; ls data")).ok());
+    }
+}
+
+#[test]
+fn an_unlock_waits_for_the_change_of_a_child() {
+    let server = &Znoded::start();
+    let host = Host::new(server, 0, "timeout=30s", "mkdir data");
+    let other = Mount::of(&server.address(), &[]);
+    host.proxy.sever(BeforeMulti("/job"));
+    let outage = "until grep -q suspended ../@status/state; do sleep 0.1; done";
+    let script = host.start(&format!(
+        "exec 9> lock; flock 9; mkdir data/job & {outage}; echo unlocking; flock -u 9 && wait $!"
+    ));
+    script.wait_for("unlocking");
+    let next = Background::in_shell(&other.shell(), "sync -d .; flock d0/lock ls d0/data");
+    host.proxy.delay(std::time::Duration::from_millis(100));
+    host.mend();
+    script.wait_for("succeeded");
+    next.wait_for("job");
+}
+
+#[test]
+fn with_hard_the_loser_of_a_race_gets_its_result_after_a_long_outage() {
+    let server = &Znoded::start();
+    let host = Host::new(server, 0, "hard,timeout=4s", ":");
+    host.proxy.sever(Severance::AfterLostRace("/d0/job"));
+    let script = host.start(r#"! error=$(mkdir job@pid=$$ 2>&1) && echo "${error##*: }""#);
+    host.wait_until_severed();
+    // Longer than a request waits.
+    znodefs_tests::deadline::pause(std::time::Duration::from_secs(6));
+    host.mend();
+    script.wait_for("File exists");
+}
+
 /// Takes a lock, and runs the rest of the script in a long outage.
 fn fail_later(server: &dyn Server, cases: &[(&str, &str, &str)]) -> Vec<(Background, Host)> {
     let start = |(number, (prepare, take, later)): (usize, &(&str, &str, &str))| {

@@ -223,6 +223,11 @@ impl Ensemble {
         state.leader.node(path).is_some_and(|node| node.stat().ephemeral_owner != SessionId(0))
     }
 
+    /// Returns the last transaction that has created or deleted a child of a znode.
+    pub fn children_changed(&self, path: &str) -> Option<Zxid> {
+        self.state.lock().leader.node(path).map(|node| node.stat().pzxid)
+    }
+
     /// Describes the first znode in the private directory that had a wrong ACL.
     pub fn exposed(&self) -> Option<String> {
         self.state.lock().exposed.clone()

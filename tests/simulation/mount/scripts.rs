@@ -4,6 +4,7 @@
 pub mod areas;
 pub mod exits;
 pub mod failed_calls;
+pub mod killed_changes;
 mod lock_files;
 pub mod outputs;
 

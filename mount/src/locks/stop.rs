@@ -1,0 +1,33 @@
+//! Lets the jobs of `znode fs flock` end before a mount that stops frees their locks.
+//! [`znodefs::program::handover`] has the protocol.
+
+use fuser::Errno;
+use znodefs::client::Operations;
+use znodefs::program::handover::{CHECK_OFFSET, STOP_DELAY};
+
+use super::Locks;
+use super::registry::LockId;
+use crate::failure::{Result, require};
+use crate::tree::outage::POLL_PAUSE;
+
+impl Locks {
+    /// Notes a read of a locked file. Fails if it checks the lock, and the mount is stopping.
+    pub(crate) fn note_read(&self, id: LockId, offset: u64) -> Result<()> {
+        if offset != CHECK_OFFSET {
+            return Ok(());
+        }
+        let mut registry = self.registry();
+        require(registry.stop_deadline.is_none(), Errno::ENOTCONN)?;
+        registry.note_check(id);
+        Ok(())
+    }
+
+    /// Fails all further checks, and waits until their holders have let go. Plain flock(1) would learn
+    /// nothing, so it is not waited for. A second call has the deadline of the first.
+    pub(crate) async fn wait_for_jobs(&self) {
+        let deadline = *self.registry().stop_deadline.get_or_insert(self.tree.now() + STOP_DELAY);
+        while self.registry().has_checked_lock() && self.tree.now() < deadline {
+            self.tree.sleep(POLL_PAUSE).await;
+        }
+    }
+}
