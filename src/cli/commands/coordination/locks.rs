@@ -3,6 +3,7 @@
 use std::io::{self, BufWriter, Write};
 
 use znodefs::client::{Client, Error};
+use znodefs::program::handover::BREAK_DELAY;
 use znodefs::timestamp::format_time;
 
 use crate::cli::arguments::parse_path;
@@ -37,6 +38,9 @@ Columns:
   OWNER     usually HOST:PID:PROGRAM. If the client has stored none, the address of its session if
             the servers have cons in 4lw.commands.whitelist; otherwise its HOST, or -
   HOST      only for superusers: the name in the session's certificate, or else its address
+
+For the kinds flock and queue, --break itself holds the lock for a second, in which znode kills the
+holder's command. A holder that is cut off learns nothing, and may overlap with the next one.
 
 --break fails if it ends no holder. Of a lock with --limit, it ends the oldest one. Of a path with the
 kinds flock and file, it ends the flock. The holder's files in a lock directory end with the lock.
@@ -136,24 +140,37 @@ impl LocksCommand {
         let refusal =
             |reason: &str| Failure::failed(format!("{}: not broken: {reason}", self.path));
         let mut ended = Vec::new();
+        let mut outcome = Ok(());
+        let mut has_stand_in = false;
         for holder in holders {
             match breaking::end(client, &holder).await {
                 Ok(Ending::Broken) => ended.push(holder),
+                Ok(Ending::Replaced) => {
+                    has_stand_in = true;
+                    ended.push(holder);
+                }
                 Ok(Ending::Released) => {}
                 Ok(Ending::Contains(name)) => {
                     return Err(refusal(&format!(
                         "'{name}' in it does not end with the holder (move or delete that first)"
                     )));
                 }
-                Err(error) if ended.is_empty() => return Err(self.failure(error)),
-                Err(error) => return Ok((ended, Err(self.failure(error)))),
+                Err(error) => {
+                    has_stand_in |= error.is_outcome_unknown();
+                    outcome = Err(self.failure(error));
+                    break;
+                }
             }
         }
-        if ended.is_empty() {
-            Err(refusal("its holder has just released it"))
-        } else {
-            Ok((ended, Ok(())))
+
+        if has_stand_in {
+            tokio::time::sleep(BREAK_DELAY).await;
         }
+        if ended.is_empty() {
+            outcome?;
+            return Err(refusal("its holder has just released it"));
+        }
+        Ok((ended, outcome))
     }
 
     fn failure(&self, error: Error) -> Failure {

@@ -2,14 +2,21 @@
 //!
 //! A contender's name is never used again. The next holder of a `mkdir` lock has the same path, so
 //! that deletion is conditional. The client must have no chroot.
+//!
+//! A holder needs a moment to notice the loss and kill its job. So a *stand-in* of the client's session
+//! takes its place in the queue, and keeps both waiters and new callers out until that session ends.
 
 use znodefs::client::{Client, Error, Operations};
+use znodefs::recipe::contender::Contender;
+use znodefs::recipe::holder_name;
 use znodefs::recipe::lock_directory::HOLDER;
+use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{Request, condition};
-use znodefs::{ErrorCode, metadata, path};
+use znodefs::{Acl, CreateMode, ErrorCode, Permissions, metadata, path};
 
 use super::place::{Found, queue_of_file};
 use super::{Claim, LockKind, in_order, may_persist, read_claims};
+use crate::cli::failure::print_message;
 use crate::cli::tree::{if_exists, pipeline};
 
 /// How often to try, while a holder changes the files in its lock directory.
@@ -18,6 +25,8 @@ const ATTEMPTS_MAX: usize = 10;
 /// The result of an attempt to end a claim.
 pub enum Ending {
     Broken,
+    /// Broken, and a stand-in holds the lock. End the session after `BREAK_DELAY`.
+    Replaced,
     /// The claim had ended by itself.
     Released,
     /// The lock's directory has this child, which would outlast the holder. Nothing was deleted.
@@ -84,8 +93,7 @@ fn ttl_lock(lock: &str, found: &Found) -> Option<Claim> {
 /// Ends a claim.
 pub async fn end(client: &Client, claim: &Claim) -> Result<Ending, Error> {
     if is_contender(claim) {
-        let deleted = if_exists(client.delete(&claim.znode, None).await)?;
-        return Ok(deleted.map_or(Ending::Released, |_| Ending::Broken));
+        return end_contender(client, claim).await;
     }
 
     // Apache ZooKeeper has no conditions. There, the znode with the holder's name stands in for one.
@@ -119,6 +127,31 @@ pub async fn end(client: &Client, claim: &Claim) -> Result<Ending, Error> {
             Err(error) => return Err(error),
         }
     }
+}
+
+async fn end_contender(client: &Client, claim: &Claim) -> Result<Ending, Error> {
+    let name = path::name(&claim.znode);
+    // Curator does not notice a loss, and would not wait for a stand-in.
+    if Contender::parse(name).is_some() {
+        let stand_in =
+            path::join(path::parent(&claim.znode).unwrap_or("/"), &format!("broken-{name}"));
+        let owner = Some(holder_name("znode locks --break".as_ref()).into());
+        let acl = vec![Acl::world(Permissions::READ)];
+        let create = CreateRequest::new(&stand_in, owner, acl, CreateMode::Ephemeral, 0);
+        let delete = Request::Delete { path: &claim.znode, version: -1 };
+        match client.multi(vec![delete, Request::Create(create)]).await {
+            Ok(_) => return Ok(Ending::Replaced),
+            Err(Error::MultiFailed { index: 1, code, .. }) => print_message(&format!(
+                "{}: cannot keep the next holder waiting: {code}; the two may overlap for a moment",
+                claim.path
+            )),
+            // The deletion alone reports the reason.
+            Err(Error::MultiFailed { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let deleted = if_exists(client.delete(&claim.znode, None).await)?;
+    Ok(deleted.map_or(Ending::Released, |_| Ending::Broken))
 }
 
 /// Returns one of the `files` that does not end with the holder's session.
