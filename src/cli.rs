@@ -88,6 +88,7 @@ fn parse_command_line<T: Into<OsString> + Clone>(
     let mut command = definition();
     let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
     let matches = command.try_get_matches_from_mut(&arguments);
+    let matches = matches.or_else(|error| parse_fs_without_variables(error, &arguments));
     let matches = matches.map_err(|error| help::improve(error, definition(), &arguments))?;
     if !arguments.iter().any(|argument| argument == "--") {
         check_data(&mut command, &matches)?;
@@ -113,6 +114,21 @@ fn parse_command_line<T: Into<OsString> + Clone>(
         )
     );
     Ok(cli)
+}
+
+/// Parses a line of `znode fs` again after `error`, without the environment. That only has settings of
+/// a connection, which the command does not use.
+fn parse_fs_without_variables(
+    error: clap::Error,
+    arguments: &[OsString],
+) -> Result<ArgMatches, clap::Error> {
+    use clap::error::ErrorKind::{InvalidUtf8, InvalidValue, ValueValidation};
+    if !matches!(error.kind(), InvalidUtf8 | InvalidValue | ValueValidation) {
+        return Err(error);
+    }
+    let command = Cli::command().mut_args(|argument| argument.env(None));
+    let matches = complete_definition(command).try_get_matches_from(arguments)?;
+    if matches.subcommand_name() == Some("fs") { Ok(matches) } else { Err(error) }
 }
 
 fn znode_arguments(matches: &ArgMatches) -> Vec<String> {
@@ -164,7 +180,11 @@ fn short_servers(matches: &ArgMatches) -> Option<ConnectString> {
 
 /// Returns the definition of the command line.
 fn definition() -> clap::Command {
-    with_servers_after_commands(without_unused_options(Cli::command()))
+    complete_definition(Cli::command())
+}
+
+fn complete_definition(command: clap::Command) -> clap::Command {
+    with_servers_after_commands(without_unused_options(command))
 }
 
 /// Leaves the options of a connection out of the help of commands that open none. They are still
@@ -221,8 +241,9 @@ struct GlobalOptions {
 const MANUAL: Manual = Manual { section: "1", text: include_str!("../docs/man/znode.roff") };
 
 pub fn main() -> ExitCode {
-    if std::env::args_os().next().is_some_and(|name| fs::helper::HELPER.is_selected(&name)) {
-        return fs::helper::main();
+    if std::env::args_os().next().is_some_and(|name| supervise::witness::WITNESS.is_selected(&name))
+    {
+        return supervise::witness::main();
     }
     if let Some(code) = packaging::answer(|| with_znode_paths(definition()), MANUAL) {
         return code;

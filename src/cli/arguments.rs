@@ -56,9 +56,16 @@ pub fn parse_servers_after_command(text: &str) -> Result<ConnectString, String> 
     text.parse().map_err(|error: Error| error.to_string())
 }
 
-/// Parses a duration that may be 0.
+/// Parses a duration that may be 0. As for flock(1), seconds may be any decimal number, such as `.5`.
 pub fn parse_wait(text: &str) -> Result<Duration, String> {
-    if text.parse() == Ok(0.0) { Ok(Duration::ZERO) } else { parse_duration(text) }
+    /// The limit of [`parse_duration`].
+    const SECONDS_MAX: f64 = 1e9;
+    match text.parse() {
+        Ok(seconds) if (0.0..=SECONDS_MAX).contains(&seconds) => {
+            Ok(Duration::from_secs_f64(seconds))
+        }
+        _ => parse_duration(text),
+    }
 }
 
 pub fn parse_acl(text: &str) -> Result<AclList, String> {

@@ -1,15 +1,20 @@
-//! Runs the child processes of commands: passes signals and the terminal on to them, and ends them
-//! before their lock can be lost. Start with [`child`]; [`guarded`] adds the lock.
+//! Runs the commands of users, called jobs here. Start with [`child`].
+//!
+//! Each job has a [`keeper`]: a further process that is its parent, adopts its orphans, and ends it
+//! before its lock can pass to another holder. `znode` itself keeps the signals, the terminal and the
+//! messages. If one of the two dies, the other ends the job. [`protocol`] has their messages.
 
+pub mod channel;
 pub mod child;
-pub mod guarded;
+pub mod fork;
 pub mod held_lock;
-mod kill_switch;
-pub mod process_tree;
+mod keeper;
+mod process_tree;
+pub mod protocol;
 pub mod rerun;
 pub mod signals;
 mod terminal;
-pub mod watchdog;
+pub mod witness;
 
 /// Sleeps until the deadline; forever if there is none.
 pub async fn sleep_until(deadline: Option<tokio::time::Instant>) {

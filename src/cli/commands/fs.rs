@@ -13,7 +13,8 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use nix::sys::signal::Signal;
 
 use crate::cli::failure::Failure;
-use crate::cli::fs::connection::Connection;
+use crate::cli::fs::helper;
+use crate::cli::fs::link::Connection;
 use crate::cli::supervise::child::ChildExit;
 use crate::cli::supervise::signals::{self, Signals};
 
@@ -48,8 +49,11 @@ enum End {
 
 impl FsCommand {
     pub async fn run(self) -> Result<ExitCode, Failure> {
+        if let Command::Flock(flock) = &self.command {
+            flock.check()?;
+        }
         let mut signals = Signals::catch()?;
-        let helper = Connection::start()?;
+        let helper = Connection::start(helper::main)?;
         let end = match self.command {
             Command::Flock(flock) => flock.run(&helper, &mut signals).await?,
             Command::Write(write) => write.run(&helper, &mut signals).await?,

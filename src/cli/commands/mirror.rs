@@ -224,7 +224,7 @@ impl MirrorCommand {
                             start_error.clear();
                             (command.trouble, Some(Instant::now()))
                         }
-                        Ok(RunEvent::Exited { code: Some(0) }) => {
+                        Ok(RunEvent::Exited { code: 0 }) => {
                             disk.note_success(covered);
                             (None, None)
                         }

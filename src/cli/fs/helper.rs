@@ -6,27 +6,22 @@
 
 mod lock;
 mod place;
-mod sharers;
 mod watch;
 mod write;
 
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::process::ExitCode;
 
 use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{Pid, getppid};
 use rustix::net::RecvFlags;
-use znodefs::program::helper::Helper;
 use znodefs::program::mount_table::is_of_dead_mount;
 
-use super::link::{self, Reply, Request};
-
-/// `znode locks` shows its name.
-pub const HELPER: Helper = Helper { title: "znode fs (helper)", name: c"znode" };
+use super::link::{HELPER, Reply, Request};
+use crate::cli::supervise::channel;
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -87,12 +82,12 @@ impl<T, E: Into<io::Error>> Context<T> for std::result::Result<T, E> {
     }
 }
 
-pub fn main() -> ExitCode {
+pub fn main() {
     let parent = getppid();
     HELPER.enter();
     pass_signals_to(parent);
 
-    while let Ok((request, file)) = link::receive(io::stdin().as_fd(), RecvFlags::empty()) {
+    while let Ok((request, file)) = channel::receive(io::stdin(), RecvFlags::empty()) {
         if !matches!(request, Request::Lock(_) | Request::Record | Request::Unlock) {
             // An orphan would no longer be fenced with the caller.
             let _ = prctl::set_pdeathsig(Signal::SIGKILL);
@@ -101,14 +96,15 @@ pub fn main() -> ExitCode {
             reply(&serve(request, file).unwrap_or_else(|error| Reply::Failed(error.to_string())));
         });
     }
-    lock::end_job(parent);
-    ExitCode::SUCCESS
+    lock::wait_for_keeper();
 }
 
 /// Returns the last reply to a request.
 fn serve(request: Request, file: Option<OwnedFd>) -> Result<Reply> {
     match request {
-        Request::Lock(request) => return lock::hold(request),
+        Request::Lock(request) => {
+            return lock::hold(&request, file.ok_or(Errno::EBADF).to("receive a socket")?);
+        }
         Request::Record => return lock::record(),
         Request::Unlock => lock::release()?,
         Request::Check(path) => write::check(Path::new(&path))?,
@@ -125,8 +121,7 @@ fn serve(request: Request, file: Option<OwnedFd>) -> Result<Reply> {
 }
 
 fn reply(message: &Reply) {
-    // Fails only if the first process has ended, which the main thread notices.
-    let _ = link::send(io::stdin().as_fd(), message, None);
+    channel::send(io::stdin(), message, None);
 }
 
 /// systemd sends SIGTERM to every process of a service, and `znode locks` shows this one's PID. In

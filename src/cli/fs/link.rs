@@ -1,25 +1,26 @@
-//! The messages between `znode fs` and its helper, and their transport: one packet of JSON each,
-//! with at most one descriptor. Both sides are the same program.
+//! The messages between `znode fs` and its helper, and the first process's end of their socket.
 
 use std::ffi::OsString;
-use std::io::{self, IoSlice};
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::fs::File;
+use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
-use nix::errno::Errno;
-use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
-use rustix::net::RecvFlags;
-use serde::de::DeserializeOwned;
+use nix::unistd::{dup2_stderr, dup2_stdin, dup2_stdout};
 use serde::{Deserialize, Serialize};
-use znodefs::program::descriptors;
+use znodefs::program::helper::Helper;
 
-/// Enough for the longest path, which JSON spells as numbers.
-const PACKET_LENGTH_MAX: usize = 64 * 1024;
+use crate::cli::failure::Failure;
+use crate::cli::supervise::channel::{Packet, Peer};
+use crate::cli::supervise::fork::{fork, inheritable};
+
+/// `znode locks` shows its name.
+pub const HELPER: Helper = Helper { title: "znode fs (helper)", name: c"znode" };
 
 /// All paths are absolute.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Answered by `Locked`, `Conflict`, or `Done` if the file has the key.
+    /// Comes with the socket for the notices to the job's keeper. Answered by `Opened`, and then by
+    /// `Locked`, `Conflict`, or `Done` if the file has the key.
     Lock(LockRequest),
     /// Records the key, if there is one. Answered by `Done` or `Lost`.
     Record,
@@ -42,6 +43,8 @@ pub struct LockRequest {
     /// When to stop waiting, on the clock of `boot_time`.
     pub deadline: Option<Duration>,
     pub key: Option<String>,
+    /// Whether the command runs the file, which must then get no key.
+    pub is_program: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -53,54 +56,43 @@ pub enum Reply {
     Notice(String),
     /// Another holder has the lock, and the deadline has passed.
     Conflict,
-    /// Comes with the locked file.
-    Locked(Confirmation),
-    Confirmed(Confirmation),
+    /// Comes with the file that is about to be locked. A later one replaces it.
+    Opened,
+    Locked {
+        session_timeout: Duration,
+    },
     Lost(String),
     Changed,
 }
 
-/// The leader has answered a request of the session that holds the lock.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Confirmation {
-    /// A time before the request was sent, on the clock of `boot_time`.
-    pub asked_at: Duration,
-    pub session_timeout: Duration,
-}
+/// Dropping it ends the helper.
+pub struct Connection(Peer);
 
-impl Confirmation {
-    /// Returns whether it leaves enough time to start a job.
-    pub fn is_recent(&self, now: Duration) -> bool {
-        now < self.asked_at + self.session_timeout / 2
+impl Connection {
+    /// Runs `main` in a new process, whose standard input is the socket.
+    pub fn start(main: fn()) -> Result<Connection, Failure> {
+        let helper = Peer::start(|socket| {
+            let socket = inheritable(socket)?;
+            let null = inheritable(File::options().write(true).open("/dev/null")?)?;
+            fork(HELPER, || {
+                let is_ready = dup2_stdin(&socket).and(dup2_stdout(&null)).and(dup2_stderr(&null));
+                // The working directory would keep its mount busy.
+                if is_ready.is_ok() && std::env::set_current_dir("/").is_ok() {
+                    main();
+                }
+            })
+        });
+        let failed = |error| Failure::failed(format!("cannot start helper process: {error}"));
+        helper.map(Connection).map_err(failed)
     }
-}
 
-pub type Packet<T> = (T, Option<OwnedFd>);
-
-pub fn send(
-    socket: BorrowedFd<'_>,
-    message: &impl Serialize,
-    file: Option<BorrowedFd<'_>>,
-) -> io::Result<()> {
-    let bytes = serde_json::to_vec(message)?;
-    let files = Vec::from_iter(file.map(|file| file.as_raw_fd()));
-    let rights = [ControlMessage::ScmRights(&files)];
-    let control = if files.is_empty() { &[] } else { &rights[..] };
-    let parts = [IoSlice::new(&bytes)];
-    loop {
-        match sendmsg::<()>(socket.as_raw_fd(), &parts, control, MsgFlags::MSG_NOSIGNAL, None) {
-            Err(Errno::EINTR) => {}
-            result => return Ok(result.map(drop)?),
-        }
+    pub fn send(&self, request: &Request, file: Option<BorrowedFd<'_>>) {
+        self.0.send(request, file);
     }
-}
 
-/// Fails once the other side has ended.
-pub fn receive<T: DeserializeOwned>(
-    socket: BorrowedFd<'_>,
-    flags: RecvFlags,
-) -> io::Result<Packet<T>> {
-    let mut bytes = vec![0; PACKET_LENGTH_MAX];
-    let (length, file) = descriptors::receive(socket, &mut bytes, flags)?;
-    Ok((serde_json::from_slice(&bytes[..length])?, file))
+    /// Returns the next reply; `Failed` if the helper has ended. Cancel-safe.
+    pub async fn receive(&self) -> Packet<Reply> {
+        let packet = self.0.receive().await;
+        packet.unwrap_or_else(|| (Reply::Failed("the helper process has ended".into()), None))
+    }
 }

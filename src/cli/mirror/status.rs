@@ -49,7 +49,7 @@ pub enum Trouble {
     /// It had failed or was due when the mirror last ended.
     Inherited,
     NotStarted,
-    Failed(Option<u8>),
+    Failed(u8),
     Slow,
 }
 
@@ -59,8 +59,7 @@ impl Trouble {
         match self {
             Trouble::Inherited => "the command has not succeeded since the last change".into(),
             Trouble::NotStarted => "the command cannot start".into(),
-            Trouble::Failed(Some(code)) => format!("the command failed with exit status {code}"),
-            Trouble::Failed(None) => "the command failed".into(),
+            Trouble::Failed(code) => format!("the command failed with exit status {code}"),
             Trouble::Slow => "the command has run for more than a minute".into(),
         }
     }

@@ -1,51 +1,50 @@
-//! Runs a command in a process group of its own: passes signals and the terminal on to it, and
-//! waits until all of its processes have exited. When a lock is lost, the [`Watchdog`] ends the
-//! command, not this.
+//! A job as `znode` sees it: passes signals and the terminal on, prints what the keeper reports, and
+//! ends the job if the keeper dies. The job has a process group of its own.
 
-use std::ffi::OsString;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{ExitCode, ExitStatus, Stdio};
-use std::sync::Arc;
+mod launch;
+
+use std::io::IsTerminal;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
-use nix::errno::Errno;
-use nix::sys::signal::{Signal, raise};
-use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
-use nix::unistd::{Pid, getpid, getppid};
+use nix::sys::signal::Signal;
+use nix::unistd::{Pid, getpgrp};
 use tokio::time::Instant;
 
-use super::kill_switch::{self, KillSwitch};
-use super::process_tree::{self, ProcessTree};
+use super::channel::Peer;
+use super::process_tree::{self, Waited, children, descendants, is_dying};
+use super::protocol::{Extent, Order, Report};
 use super::signals::{self, Signals};
 use super::sleep_until;
-use super::terminal::{self, Terminal};
-use super::watchdog::{Escalation, Watchdog};
-use crate::cli::failure::Failure;
+use super::terminal::Terminal;
+use super::witness::{Witness, is_interrupt};
+use crate::cli::failure::{Failure, print_message};
+pub use launch::{CommandLine, JobLock};
 
-/// How often to check for remaining processes, whose exit raises no SIGCHLD here.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How often to check for a command that a mount keeps from dying.
+/// The time between attempts to kill the job of a keeper that has died.
+const KILL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often to check for a job that a mount keeps from dying.
 const HANG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long processes may outlive the command before a terminal is told of them.
+const OUTLIVED_DELAY: Duration = Duration::from_millis(500);
 
 /// Exit code if the command cannot be started, as flock(1) uses it (EX_UNAVAILABLE in sysexits.h).
 pub const EXIT_NOT_STARTED: u8 = 69;
-
-pub struct CommandLine<'a> {
-    /// The program and its arguments.
-    pub command: &'a [OsString],
-    /// Variables to set in addition to our own environment.
-    pub environment: Vec<(&'static str, String)>,
-    /// The signal that the kernel sends to the program if `znode` dies first. SIGKILL goes to its
-    /// whole process group.
-    pub death_signal: Signal,
-}
+/// Exit code after the loss of a lock (EX_TEMPFAIL in sysexits.h).
+pub const EXIT_LOST: u8 = 75;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ChildExit {
     status: ExitStatus,
-    had_terminal: bool,
-    is_abandoned: bool,
+    /// The first terminating signal that the command got through `znode` or the terminal.
+    pub signal: Option<Signal>,
+    /// Whether the user has pressed Ctrl-C.
+    is_interrupted: bool,
+    /// Whether the job was ended because its lock was lost, or was about to be.
+    pub is_lock_lost: bool,
+    /// Whether the job was left to its keeper while it died.
+    pub is_abandoned: bool,
 }
 
 impl ChildExit {
@@ -56,38 +55,43 @@ impl ChildExit {
         self.status.code().unwrap_or_else(signalled) as u8
     }
 
-    /// Returns whether the command was left behind while it died.
-    pub fn is_abandoned(&self) -> bool {
-        self.is_abandoned
-    }
-
-    /// Returns whether Ctrl-C ended the command.
-    pub fn is_interrupted(&self) -> bool {
-        self.had_terminal && self.status.signal() == Some(libc::SIGINT)
-    }
-
-    /// Returns the exit code to exit with. After Ctrl-C, dies of SIGINT instead: the terminal sent
-    /// the signal only to the command, but the user also meant `znode` and the script that runs it.
+    /// Returns the exit code to exit with. After Ctrl-C, dies of SIGINT instead, as flock(1) does:
+    /// bash continues a script unless its command has died of that signal.
     pub fn propagate(&self) -> ExitCode {
-        if self.is_interrupted() {
-            signals::signal_own_group(Signal::SIGINT);
+        if self.is_interrupted {
             return signals::die_of(Signal::SIGINT);
         }
         ExitCode::from(self.code())
     }
 }
 
-/// A running command.
+/// A job. Dropping it before its end kills it.
 pub struct ChildCommand {
-    process: std::process::Child,
-    processes: ProcessTree,
+    keeper: Peer,
+    group: Pid,
+    program: String,
+    /// The name of the lock, if the job has one.
+    lock: Option<String>,
+    /// Our children that do not belong to the job.
+    earlier_children: Vec<Pid>,
     terminal: Option<Terminal>,
-    watchdog: Option<Arc<Watchdog>>,
-    termination_signal: Option<Signal>,
-    kill_switch: Option<KillSwitch>,
-    /// Only for a command on a mount.
+    witness: Option<Witness>,
+    stage: Stage,
+    exit: ChildExit,
+    /// Only for a job on a mount.
     hang_check: Option<HangCheck>,
-    is_abandoned: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Running,
+    /// The command has exited before other processes. A terminal may still have to be told so.
+    Outlived {
+        tell_at: Option<Instant>,
+    },
+    /// The keeper has died, and its children are ours.
+    Orphaned,
+    Ended,
 }
 
 struct HangCheck {
@@ -95,187 +99,282 @@ struct HangCheck {
     was_dying: bool,
 }
 
+/// Makes a call that may block in a mount, if `is_on_mount` in a way that signals can end.
+fn blocking<T>(is_on_mount: bool, call: impl FnOnce() -> T) -> T {
+    if is_on_mount { signals::interruptible(call) } else { call() }
+}
+
+fn not_started(program: &str, reason: impl std::fmt::Display) -> Failure {
+    Failure::with_code(format!("cannot run '{program}': {reason}"), EXIT_NOT_STARTED)
+}
+
 impl ChildCommand {
-    pub fn start(line: &CommandLine<'_>) -> Result<ChildCommand, Failure> {
-        ChildCommand::spawn(line, None)
-    }
-
-    /// Starts a command that may block in a mount, even in `execve` or after SIGKILL. Neither keeps a
-    /// signal from ending this process. `output` replaces the command's standard output.
+    /// Starts a job without a lock, and waits until its program runs.
     ///
-    /// The command may begin before this returns, and a signal then ends it through its death signal.
-    /// A deferred signal would be worse: the command could exit with 0 before that is noticed.
-    pub fn start_on_mount(
-        line: &CommandLine<'_>,
-        output: Option<Stdio>,
-    ) -> Result<ChildCommand, Failure> {
-        let mut child = signals::interruptible(|| ChildCommand::spawn(line, output))?;
-        let due = Instant::now() + HANG_CHECK_INTERVAL;
-        child.hang_check = Some(HangCheck { due, was_dying: false });
-        Ok(child)
+    /// On a mount, the command may begin before this returns, and a signal then ends it through its
+    /// death signal. A deferred signal would be worse: the command could exit with 0 before that is
+    /// noticed.
+    pub fn start(line: CommandLine<'_>) -> Result<ChildCommand, Failure> {
+        let is_on_mount = line.is_on_mount;
+        let mut child = ChildCommand::prepare(line)?;
+        child.begin();
+        loop {
+            let report = blocking(is_on_mount, || child.keeper.receive_blocking());
+            let is_started = matches!(report, Some(Report::Started));
+            child.handle(report)?;
+            if is_started || child.stage == Stage::Ended {
+                return Ok(child);
+            }
+        }
     }
 
-    fn spawn(line: &CommandLine<'_>, output: Option<Stdio>) -> Result<ChildCommand, Failure> {
-        // Makes orphans of the command our children, so that SIGCHLD reports their exit. Kernels
-        // before 3.4 cannot; polling finds the orphans there.
-        let _ = nix::sys::prctl::set_child_subreaper(true);
-        let earlier_children = process_tree::own_children();
-        let mut terminal = Terminal::open();
-        let terminal_file = terminal.as_mut().and_then(Terminal::hand_over_at_start);
-        let parent = getpid();
-        let death_signal = line.death_signal;
-        let (program, arguments) = line.command.split_first().expect("clap requires a program");
-        let not_started = |error: std::io::Error| {
-            let program = program.to_string_lossy();
-            Failure::with_code(format!("cannot run '{program}': {error}"), EXIT_NOT_STARTED)
-        };
-        let kill_switch = (death_signal == Signal::SIGKILL).then(KillSwitch::new);
-        let kill_switch = kill_switch.transpose().map_err(not_started)?;
-        let switch_fds = kill_switch.as_ref().map(KillSwitch::descriptors);
+    /// Starts the keeper of a job, which then waits for [`ChildCommand::begin`].
+    pub fn prepare(line: CommandLine<'_>) -> Result<ChildCommand, Failure> {
+        let program = line.command.first().map(|program| program.to_string_lossy().into_owned());
+        let program = program.unwrap_or_default();
+        let lock = line.lock.as_ref().map(|lock| lock.name.clone());
+        if (lock.is_some() || line.extent == Extent::All) && !process_tree::is_proc_ours() {
+            let reason = "/proc shows another PID namespace, so its processes could not be ended \
+                          (mount /proc anew, as 'unshare --mount-proc' does)";
+            return Err(not_started(&program, reason));
+        }
+        let mut earlier_children = Vec::new();
+        if lock.is_some() {
+            let _ = nix::sys::prctl::set_child_subreaper(true);
+            earlier_children = children(Pid::this());
+        }
 
-        let mut command = std::process::Command::new(program);
-        command.args(arguments).process_group(0).stdout(output.unwrap_or_else(Stdio::inherit));
-        command.envs(line.environment.iter().map(|(name, value)| (name, value)));
-        let before_exec = move || {
-            nix::sys::prctl::set_pdeathsig(death_signal)?;
-            // The parent may have died before the death signal was set.
-            if getppid() != parent {
-                raise(death_signal)?;
+        let is_on_mount = line.is_on_mount;
+        let started = blocking(is_on_mount, || {
+            let keeper = Peer::start(|orders| line.spawn_keeper(orders));
+            keeper.map(|keeper| (keeper.receive_blocking(), keeper))
+        });
+        let (group, keeper) = match started {
+            Ok((Some(Report::Forked(group)), keeper)) => (Pid::from_raw(group), keeper),
+            Ok((Some(Report::NotStarted(reason)), _)) => return Err(not_started(&program, reason)),
+            Ok(_) => return Err(not_started(&program, "its keeper process has ended")),
+            Err(error) => {
+                return Err(not_started(&program, format!("cannot start its keeper: {error}")));
             }
-            if let Some(ends) = switch_fds {
-                kill_switch::aim_at_own_group(ends)?;
-            }
-            if let Some(terminal) = &terminal_file {
-                // On failure the command starts in the background; `stopped` gives it the terminal
-                // later.
-                let _ = terminal::claim_foreground(terminal);
-            }
-            Ok(())
         };
-        // SAFETY: between fork and exec this only calls prctl, getppid, getpgrp, raise, fcntl,
-        // sigprocmask and tcsetpgrp, which are async-signal-safe. `kill_switch` keeps its
-        // descriptors open.
-        unsafe { command.pre_exec(before_exec) };
-        let process = command.spawn().map_err(not_started)?;
-        let group = Pid::from_raw(process.id() as i32);
-        Ok(ChildCommand {
-            process,
-            processes: ProcessTree { group, earlier_children },
-            terminal,
-            watchdog: None,
-            termination_signal: None,
-            kill_switch,
-            hang_check: None,
+        let exit = ChildExit {
+            status: ExitStatus::from_raw(libc::SIGKILL),
+            signal: None,
+            is_interrupted: false,
+            is_lock_lost: false,
             is_abandoned: false,
+        };
+        Ok(ChildCommand {
+            keeper,
+            group,
+            program,
+            lock,
+            earlier_children,
+            terminal: None,
+            witness: None,
+            stage: Stage::Running,
+            exit,
+            hang_check: is_on_mount.then(|| HangCheck { due: Instant::now(), was_dying: false }),
         })
     }
 
-    pub fn processes(&self) -> &ProcessTree {
-        &self.processes
+    /// Lets the job run its program: at once, or as soon as its lock is confirmed.
+    pub fn begin(&mut self) {
+        self.terminal = Terminal::open();
+        if self.terminal.as_ref().is_some_and(Terminal::is_wanted) {
+            self.give_terminal();
+        }
+        self.order(&Order::Start);
     }
 
-    /// Returns the first terminating signal that was passed on to the command.
-    pub fn termination_signal(&self) -> Option<Signal> {
-        self.termination_signal
+    /// Passes signals on until the job has ended. Fails if its program cannot be run. Cancel-safe.
+    pub async fn wait(&mut self, signals: &mut Signals) -> Result<ChildExit, Failure> {
+        while self.stage != Stage::Ended {
+            let is_orphaned = self.stage == Stage::Orphaned;
+            let tell_at = if let Stage::Outlived { tell_at } = self.stage { tell_at } else { None };
+            tokio::select! {
+                packet = self.keeper.receive(), if !is_orphaned => {
+                    self.handle(packet.map(|(report, _)| report))?;
+                }
+                signal = signals.next() => self.pass_on(signal),
+                () = sleep_until(self.hang_check.as_ref().map(|check| check.due)) => {
+                    self.check_for_hang();
+                }
+                () = sleep_until(tell_at) => self.tell_of_remaining(),
+                () = tokio::time::sleep(KILL_INTERVAL), if is_orphaned => self.kill_orphans(),
+            }
+        }
+
+        // A signal to all processes of a service may have ended the job before this one has read it.
+        if let Some(signal) = signals.pending_terminating().await {
+            self.note(signal);
+        }
+        self.take_terminal();
+        self.terminal = None;
+        Ok(self.exit)
     }
 
-    /// Ends `watchdog` when the command exits, and lets it keep a stopped command from continuing.
-    pub fn set_watchdog(&mut self, watchdog: Arc<Watchdog>) {
-        self.watchdog = Some(watchdog);
+    fn order(&self, order: &Order) {
+        self.keeper.send(order, None);
+    }
+
+    fn say(&self, message: &str) {
+        print_message(&format!("{}: {message}", self.lock.as_ref().unwrap_or(&self.program)));
+    }
+
+    /// `None` means that the keeper has died.
+    fn handle(&mut self, report: Option<Report>) -> Result<(), Failure> {
+        match report {
+            Some(Report::Forked(_) | Report::Started) => {}
+            Some(Report::NotStarted(reason)) => return Err(not_started(&self.program, reason)),
+            Some(Report::Stopped(signal)) => {
+                if let Ok(signal) = Signal::try_from(signal) {
+                    self.handle_stop(signal);
+                }
+            }
+            Some(Report::Outlived) => {
+                self.take_terminal();
+                let tell_at = std::io::stderr().is_terminal().then(Instant::now);
+                self.stage = Stage::Outlived { tell_at: tell_at.map(|now| now + OUTLIVED_DELAY) };
+            }
+            Some(Report::Losing(message)) => {
+                self.exit.is_lock_lost = true;
+                self.say(&message);
+            }
+            Some(Report::Ended { status, is_lock_lost }) => {
+                self.exit.status = ExitStatus::from_raw(status);
+                self.exit.is_lock_lost = is_lock_lost;
+                self.stage = Stage::Ended;
+            }
+            // The kernel has sent the death signal.
+            None if self.lock.is_none() => self.stage = Stage::Ended,
+            None => {
+                self.stage = Stage::Orphaned;
+                self.kill_orphans();
+                self.say("the keeper process has ended; killing the command");
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns our children that belong to the job. A dying keeper may still be one.
+    fn roots(&self) -> Vec<Pid> {
+        let mut roots = children(Pid::this());
+        roots.retain(|child| !self.earlier_children.contains(child));
+        roots
+    }
+
+    fn kill_orphans(&mut self) {
+        self.reap();
+        let roots = self.roots();
+        process_tree::signal_all(&roots, Signal::SIGKILL, getpgrp());
+        if roots.is_empty() {
+            self.stage = Stage::Ended;
+        }
+    }
+
+    /// Reaps our children. As PID 1 or a subreaper, this process also has the orphans of other jobs.
+    fn reap(&mut self) {
+        while let Waited::Child(pid, status) = process_tree::wait_for_any(0) {
+            self.earlier_children.retain(|child| *child != pid);
+            if self.witness.take_if(|witness| witness.is(pid)).is_some() && is_interrupt(status) {
+                self.handle_interrupt();
+                self.witness = Witness::join(self.group).ok();
+            }
+        }
+    }
+
+    /// Records a terminating signal to this process.
+    fn note(&mut self, signal: Signal) {
+        self.exit.signal.get_or_insert(signal);
+        if signal == Signal::SIGINT && self.terminal.as_ref().is_some_and(Terminal::is_ours) {
+            self.exit.is_interrupted = true;
+        }
     }
 
     fn pass_on(&mut self, signal: Signal) {
+        if signals::is_terminating(signal) {
+            self.note(signal);
+        }
         match signal {
-            Signal::SIGCHLD => {}
+            Signal::SIGCHLD => self.reap(),
             // The shell moved us to the foreground or the background.
             Signal::SIGCONT => self.resume(),
-            signal => {
-                if signals::is_terminating(signal) {
-                    self.termination_signal.get_or_insert(signal);
+            // No command is left whose stop would be reported.
+            Signal::SIGTSTP if self.stage != Stage::Running => signals::stop(signal),
+            _ => {
+                if signal == Signal::SIGINT {
+                    // It would take this signal for Ctrl-C.
+                    self.dismiss_witness();
                 }
-                self.processes.signal_group(signal);
+                self.order(&Order::Signal(signal as i32));
             }
         }
     }
 
-    /// Passes signals on until the command and everything it started have exited; with
-    /// `main_process_only`, until the command itself has. Cancel-safe.
-    pub async fn wait(
-        &mut self,
-        signals: &mut Signals,
-        main_process_only: bool,
-    ) -> std::io::Result<ChildExit> {
-        while !self.has_exited() && !self.check_for_hang() {
-            tokio::select! {
-                signal = signals.next() => self.pass_on(signal),
-                () = sleep_until(self.hang_check.as_ref().map(|check| check.due)) => {}
-            }
+    /// Handles Ctrl-C, which the terminal has sent only to the job. The user also meant `znode` and
+    /// the script that runs it.
+    fn handle_interrupt(&mut self) {
+        self.exit.signal.get_or_insert(Signal::SIGINT);
+        self.exit.is_interrupted = true;
+        self.order(&Order::Interrupted);
+        signals::signal_own_group(Signal::SIGINT);
+    }
+
+    fn dismiss_witness(&mut self) {
+        if self.witness.take().is_some_and(Witness::dismiss) {
+            self.handle_interrupt();
         }
-        let had_terminal = self.terminal.as_ref().is_some_and(Terminal::is_given);
-        // The first process stays a zombie meanwhile, which reserves its PID and the process group.
-        while !main_process_only && !self.processes.running().is_empty() && !self.check_for_hang() {
-            tokio::select! {
-                signal = signals.next() => self.pass_on(signal),
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-            }
-            self.reap_orphans();
-        }
-        if let Some(watchdog) = self.watchdog.take() {
-            watchdog.finish();
-        }
-        self.kill_switch = None;
-        self.terminal = None;
-        let is_abandoned = self.is_abandoned;
-        let status = if is_abandoned {
-            ExitStatus::from_raw(self.termination_signal.unwrap_or(Signal::SIGKILL) as i32)
-        } else {
-            self.process.wait()?
+    }
+
+    fn give_terminal(&mut self) {
+        let Some(terminal) = self.terminal.as_mut().filter(|terminal| terminal.is_ours()) else {
+            return;
         };
-        Ok(ChildExit { status, had_terminal, is_abandoned })
+        if self.witness.is_none() {
+            self.witness = Witness::join(self.group).ok();
+        }
+        terminal.hand_over(self.group);
     }
 
-    /// Abandons a command that was told to end, if two checks in a row find all its processes dying.
-    /// Returns whether it is abandoned.
-    fn check_for_hang(&mut self) -> bool {
-        if let Some(check) = &mut self.hang_check
-            && check.due <= Instant::now()
-        {
-            let escalation = self.watchdog.as_ref().map(|watchdog| watchdog.escalation());
-            let must_end =
-                self.termination_signal.is_some() || escalation == Some(Escalation::Killed);
-            let is_dying = must_end && self.processes.is_dying();
-            self.is_abandoned |= is_dying && check.was_dying;
-            *check = HangCheck { due: Instant::now() + HANG_CHECK_INTERVAL, was_dying: is_dying };
-        }
-        self.is_abandoned
-    }
-
-    /// Returns whether the first process has exited, without reaping it. Also handles a stopped
-    /// command and reaps orphans.
-    fn has_exited(&mut self) -> bool {
-        let id = || Id::Pid(self.processes.group);
-        let no_wait = WaitPidFlag::WNOHANG;
-        let stop = waitid(id(), WaitPidFlag::WSTOPPED | no_wait);
-        let exit = waitid(id(), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT | no_wait);
-        if let Ok(WaitStatus::Stopped(_, signal)) = stop {
-            self.handle_stop(signal);
-        }
-        self.reap_orphans();
-        match exit {
-            Ok(WaitStatus::StillAlive) | Err(Errno::EINTR) => false,
-            // nix returns an error if a real-time signal killed the process.
-            Ok(_) | Err(_) => true,
+    /// Takes the terminal from a command that has exited.
+    fn take_terminal(&mut self) {
+        let Some(terminal) = &mut self.terminal else { return };
+        let was_given = terminal.is_given();
+        terminal.take_back();
+        self.dismiss_witness();
+        // A program that reads the key itself raises the signal only for itself.
+        if was_given && is_interrupt(self.exit.status) && !self.exit.is_interrupted {
+            self.handle_interrupt();
         }
     }
 
-    fn reap_orphans(&self) {
-        let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT | WaitPidFlag::WNOHANG;
-        loop {
-            let exited = waitid(Id::All, flags).ok().and_then(|status| status.pid());
-            // The command's own zombie hides orphans that exited after it. That is harmless:
-            // zombies do not count as running, and init reaps them when we exit.
-            let Some(pid) = exited.filter(|pid| *pid != self.processes.group) else { return };
-            let _ = waitpid(pid, Some(WaitPidFlag::WNOHANG));
+    fn tell_of_remaining(&mut self) {
+        self.stage = Stage::Outlived { tell_at: None };
+        let mut remaining = descendants(self.keeper.pid());
+        remaining.retain(|process| !is_dying(*process));
+        if !remaining.is_empty() && !self.exit.is_lock_lost {
+            self.say(&format!(
+                "the command has exited; waiting for process {}, which it has left running",
+                process_tree::describe(&remaining)
+            ));
+        }
+    }
+
+    /// Abandons a job that was told to end, if two checks in a row find all its processes dying.
+    fn check_for_hang(&mut self) {
+        let is_orphaned = self.stage == Stage::Orphaned;
+        let must_end = self.exit.signal.is_some() || self.exit.is_lock_lost || is_orphaned;
+        let is_dying = must_end && {
+            let roots = if is_orphaned { self.roots() } else { children(self.keeper.pid()) };
+            !roots.is_empty() && process_tree::with_descendants(&roots).into_iter().all(is_dying)
+        };
+        let next = HangCheck { due: Instant::now() + HANG_CHECK_INTERVAL, was_dying: is_dying };
+        if self.hang_check.replace(next).is_some_and(|last| last.was_dying) && is_dying {
+            let signal = self.exit.signal.unwrap_or(Signal::SIGKILL);
+            self.exit.status = ExitStatus::from_raw(signal as i32);
+            self.exit.is_abandoned = true;
+            self.stage = Stage::Ended;
         }
     }
 
@@ -287,10 +386,9 @@ impl ChildCommand {
             return;
         }
         if let Some(terminal) = &mut self.terminal {
-            if wants_terminal && !terminal.is_given() && terminal.is_ours() {
-                terminal.hand_over(self.processes.group);
-                self.processes.signal_group(Signal::SIGCONT);
-                return;
+            if wants_terminal && terminal.is_ours() {
+                self.give_terminal();
+                return self.order(&Order::Signal(libc::SIGCONT));
             }
             terminal.take_back();
         }
@@ -301,26 +399,18 @@ impl ChildCommand {
         }
     }
 
-    /// Continues the command, unless the watchdog is ending it.
     fn resume(&mut self) {
-        if let Some(terminal) = &mut self.terminal
-            && terminal.is_wanted()
-        {
-            terminal.hand_over(self.processes.group);
+        if self.stage == Stage::Running && self.terminal.as_ref().is_some_and(Terminal::is_wanted) {
+            self.give_terminal();
         }
-        if self.watchdog.as_ref().is_none_or(|watchdog| watchdog.allows_running()) {
-            self.processes.signal_group(Signal::SIGCONT);
-        }
+        self.order(&Order::Signal(libc::SIGCONT));
     }
 }
 
 impl Drop for ChildCommand {
     fn drop(&mut self) {
-        if !self.is_abandoned
-            && let Ok(None) = self.process.try_wait()
-        {
-            self.processes.kill();
-            let _ = self.process.wait();
+        if self.stage != Stage::Ended || self.exit.is_abandoned {
+            self.order(&Order::Kill);
         }
     }
 }

@@ -1,25 +1,29 @@
 //! Acquires a lock and runs a command while holding it: the common part of `znode lock` and `znode
 //! elect`.
 //!
-//! While the command runs, [`HeldLock`] passes each lease of its [`LockGuard`] to a [`Watchdog`],
+//! While the command runs, [`HeldLock`] passes each lease of its [`LockGuard`] to the job's keeper,
 //! which ends the command before the session can expire.
 
+use std::convert::Infallible;
 use std::ffi::OsString;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use znodefs::ErrorCode;
 use znodefs::client::{Client, Delivery, Sink};
-use znodefs::recipe::lease::{Lease, Renewal};
+use znodefs::recipe::lease::Renewal;
 use znodefs::recipe::{LockError, LockGuard, LockMode, LockRequest, RecipeError, holder_name};
 use znodefs::wire::Response;
 
-use super::child::{ChildCommand, CommandLine};
-use super::guarded::{self, CommandResult, LeaseSource};
+use super::channel;
+use super::child::{ChildCommand, ChildExit, CommandLine, JobLock};
+use super::protocol::{Extent, Notice};
 use super::signals::Signals;
 use super::sleep_until;
-use super::watchdog::Watchdog;
 use crate::cli::connector::{Connector, close};
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::tree::locks::is_mixed;
@@ -65,8 +69,16 @@ impl LockAttempt<'_> {
         let deadline = self.max_wait.map(|max_wait| Instant::now() + max_wait);
         let give_up_at = deadline.map(|deadline| deadline + ANSWER_GRACE);
         let mut client = None;
+        let curator = Arc::new(Notify::new());
         let acquisition = tokio::select! {
-            acquisition = self.wait_in_queue(reacquire, deadline, &mut client) => acquisition,
+            // A listing reaches the sink before it grants the lock.
+            biased;
+            () = curator.notified() => Err(Failure::failed(format!(
+                "{}: Curator also uses this path, and its locks do not wait for those of znode \
+                 (give each its own path)",
+                self.path
+            ))),
+            acquisition = self.wait_in_queue(reacquire, deadline, &curator, &mut client) => acquisition,
             signal = signals.next_terminating() => Ok(Acquisition::Interrupted(signal)),
             () = sleep_until(give_up_at), if give_up_at.is_some() => Ok(self.no_answer()),
         };
@@ -83,6 +95,7 @@ impl LockAttempt<'_> {
         &self,
         mut reacquire: bool,
         deadline: Option<Instant>,
+        curator: &Arc<Notify>,
         current_client: &mut Option<Client>,
     ) -> Result<Acquisition, Failure> {
         loop {
@@ -90,9 +103,9 @@ impl LockAttempt<'_> {
                 close(&old).await;
             }
             let client = if reacquire {
-                self.connector.reopen(self.warn_of_curator()).await?
+                self.connector.reopen(look_for_curator(curator.clone())).await?
             } else {
-                self.connector.open(self.warn_of_curator(), false).await?
+                self.connector.open(look_for_curator(curator.clone()), false).await?
             };
             // The queue finds a contender whose creation was not confirmed.
             client.abandon_writes_on_slow_servers();
@@ -125,22 +138,6 @@ impl LockAttempt<'_> {
         }
     }
 
-    /// Returns a sink that warns once if Curator uses the same queue. It reads the listings that the
-    /// lock requests anyway, which are the only ones of the session.
-    fn warn_of_curator(&self) -> impl Sink + use<> {
-        let mut unwarned = Some(self.path.to_string());
-        move |delivery: Delivery<'_>| {
-            if let Delivery::Reply { result: Ok(Response::Children { names, .. }), .. } = delivery
-                && let Some(path) = unwarned.take_if(|_| is_mixed(names.iter().map(String::as_str)))
-            {
-                print_message(&format!(
-                    "{path}: Curator also uses this path: its locks and those of znode do not \
-                     exclude each other (give each its own path)"
-                ));
-            }
-        }
-    }
-
     fn request(&self, client: &Client, deadline: Option<Instant>) -> LockRequest {
         let request = client.lock(self.path).with_name(&self.identifier);
         let request = match self.mode {
@@ -160,6 +157,18 @@ impl LockAttempt<'_> {
     }
 }
 
+/// Returns a sink that notifies `found` if Curator uses the same queue. It reads the listings that the
+/// lock requests anyway, which are the only ones of the session.
+fn look_for_curator(found: Arc<Notify>) -> impl Sink {
+    move |delivery: Delivery<'_>| {
+        if let Delivery::Reply { result: Ok(Response::Children { names, .. }), .. } = delivery
+            && is_mixed(names.iter().map(String::as_str))
+        {
+            found.notify_one();
+        }
+    }
+}
+
 impl HeldLock {
     fn environment(&self) -> [(&'static str, String); 3] {
         [
@@ -169,61 +178,63 @@ impl HeldLock {
         ]
     }
 
-    /// Runs a command and releases the lock after the command and everything it started have
-    /// exited; with `main_process_only`, as soon as the command itself has.
+    /// Runs a job, and releases the lock after it has ended.
     pub async fn run(
         mut self,
         connector: &Connector<'_>,
         command: &[OsString],
-        main_process_only: bool,
+        extent: Extent,
         signals: &mut Signals,
-    ) -> Result<CommandResult, Failure> {
-        let result = self.run_command(connector, command, main_process_only, signals).await;
+    ) -> Result<ChildExit, Failure> {
+        let exit = match self.start(connector, command, extent) {
+            Ok((mut child, keeper)) => tokio::select! {
+                exit = child.wait(signals) => exit,
+                never = self.renew(&keeper) => match never {},
+            },
+            Err(failure) => Err(failure),
+        };
         close(&self.client).await;
-        result
+        exit
     }
 
-    async fn run_command(
-        &mut self,
+    /// Also returns the socket for the notices to the keeper.
+    fn start(
+        &self,
         connector: &Connector<'_>,
         command: &[OsString],
-        main_process_only: bool,
-        signals: &mut Signals,
-    ) -> Result<CommandResult, Failure> {
+        extent: Extent,
+    ) -> Result<(ChildCommand, OwnedFd), Failure> {
+        let (keeper, notices) = channel::pair()
+            .map_err(|error| Failure::failed(format!("cannot create a socket: {error}")))?;
         let mut environment = connector.environment();
         environment.extend(self.environment());
-        let mut child = ChildCommand::start(&CommandLine {
-            command,
-            environment,
-            death_signal: Signal::SIGKILL,
-        })?;
-        let path = self.path.clone();
-        guarded::wait(&path, &mut child, self, main_process_only, signals).await
-    }
-}
-
-impl LeaseSource for HeldLock {
-    fn lease(&self) -> Lease {
-        self.guard.lease()
+        let lock = Some(JobLock { name: self.path.clone(), notices: notices.as_fd(), file: None });
+        let line = CommandLine::new(command, extent, Signal::SIGKILL);
+        let mut child = ChildCommand::prepare(CommandLine { environment, lock, ..line })?;
+        channel::offer(&keeper, &Notice::Confirmed(self.guard.lease().into()));
+        child.begin();
+        Ok((child, keeper))
     }
 
-    async fn renew_until_lost(&mut self, watchdog: &Watchdog) -> String {
-        loop {
-            let renewal = self.guard.next_renewal().await;
-            watchdog.renew(self.guard.lease());
-            match renewal {
+    /// Tells the keeper of each lease, and of the loss of the lock.
+    async fn renew(&mut self, keeper: &OwnedFd) -> Infallible {
+        let reason = loop {
+            match self.guard.next_renewal().await {
                 Renewal::Ended(RecipeError::Deleted { .. }) => {
-                    return format!("another client deleted {}", self.guard.contender());
+                    break format!("another client deleted {}", self.guard.contender());
                 }
-                Renewal::Ended(reason) => return reason.to_string(),
-                // The watchdog ends the command, unless the access returns within the lease.
+                Renewal::Ended(reason) => break reason.to_string(),
+                // The keeper ends the command, unless the access returns within the lease.
                 Renewal::Failed(error) if error.code() == Some(ErrorCode::NoAuth) => {
                     let refusal = Failure::operation(&self.path, error, |_| None);
                     print_message(&format!("cannot renew the lock: {}", refusal.message()));
                 }
                 _ => {}
             }
-        }
+            channel::offer(keeper, &Notice::Confirmed(self.guard.lease().into()));
+        };
+        channel::offer(keeper, &Notice::Lost(reason));
+        std::future::pending().await
     }
 }
 

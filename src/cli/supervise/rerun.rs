@@ -7,8 +7,9 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
 
-use super::child::{ChildCommand, ChildExit, CommandLine};
-use super::signals::{self, Signals};
+use super::child::{ChildCommand, CommandLine};
+use super::protocol::Extent;
+use super::signals::Signals;
 use super::sleep_until;
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::watch::change_batch::ChangeBatch;
@@ -40,8 +41,8 @@ pub struct Rerun<'a> {
 pub enum RunEvent {
     /// The command has started with all changes so far.
     Started,
-    /// A failure of the command is reported already. It has no code if waiting has failed.
-    Exited { code: Option<u8> },
+    /// A failure of the command is reported already.
+    Exited { code: u8 },
     /// This process must end. No command is running.
     Terminated(Signal),
 }
@@ -108,21 +109,12 @@ impl<'a> Rerun<'a> {
                 signal = signals.next_terminating() => Ok(RunEvent::Terminated(signal)),
             };
         };
-        let exit = child.wait(signals, true).await;
-        let mut signal = self.child.take().and_then(|child| child.termination_signal());
-        // Otherwise Ctrl-C would only bring on the next attempt.
-        if self.retries && exit.as_ref().is_ok_and(ChildExit::is_interrupted) {
-            signals::signal_own_group(Signal::SIGINT);
-            signal = Some(Signal::SIGINT);
-        }
-
-        let code = exit.map(|exit| exit.code());
+        let exit = child.wait(signals).await;
+        self.child = None;
+        let exit = exit?;
+        let (code, signal) = (exit.code(), exit.signal);
         let program = self.command[0].to_string_lossy();
-        let failure = match &code {
-            Ok(0) => None,
-            Ok(code) => Some(format!("'{program}' failed with exit status {code}")),
-            Err(error) => Some(format!("cannot wait for '{program}': {error}")),
-        };
+        let failure = (code != 0).then(|| format!("'{program}' failed with exit status {code}"));
         let changes = std::mem::take(&mut self.running);
         match failure {
             None => self.retry_pause = RETRY_PAUSE_MIN,
@@ -132,7 +124,7 @@ impl<'a> Rerun<'a> {
             }
             Some(failure) => print_message(&format!("{}: {failure}", self.path)),
         }
-        Ok(signal.map_or(RunEvent::Exited { code: code.ok() }, RunEvent::Terminated))
+        Ok(signal.map_or(RunEvent::Exited { code }, RunEvent::Terminated))
     }
 
     /// Reports a failure, and schedules the next attempt. A change can start it sooner.
@@ -150,13 +142,9 @@ impl<'a> Rerun<'a> {
         }
         self.changes.cancel_run();
         self.retry_at = None;
-        let line =
-            CommandLine { command: self.command, environment, death_signal: Signal::SIGTERM };
-        self.child = Some(if self.is_on_mount {
-            ChildCommand::start_on_mount(&line, None)?
-        } else {
-            ChildCommand::start(&line)?
-        });
+        let line = CommandLine::new(self.command, Extent::Command, Signal::SIGTERM);
+        let line = CommandLine { environment, is_on_mount: self.is_on_mount, ..line };
+        self.child = Some(ChildCommand::start(line)?);
         self.running = std::mem::take(&mut self.changes);
         Ok(RunEvent::Started)
     }

@@ -56,6 +56,20 @@ impl Signals {
         .await
     }
 
+    /// Returns a terminating signal that has arrived already, if there is one.
+    pub async fn pending_terminating(&mut self) -> Option<Signal> {
+        // The runtime learns of signals only while no task runs.
+        tokio::task::yield_now().await;
+        poll_fn(|context| {
+            let streams = self.streams.iter_mut().filter(|(signal, _)| is_terminating(*signal));
+            let mut arrived = streams.filter_map(|(signal, stream)| {
+                stream.poll_recv(context).is_ready().then_some(*signal)
+            });
+            Poll::Ready(arrived.next())
+        })
+        .await
+    }
+
     /// Returns the next terminating signal, while no child command is running.
     pub async fn next_terminating(&mut self) -> Signal {
         loop {

@@ -205,7 +205,8 @@ fn orphans_are_reaped_while_the_command_runs(service: &mut Service) {
     service.wait_for_line("state", "orphaned");
     wait_until("the orphan runs", SOON, || count_processes("987661") == 1);
     let status = format!("/proc/{}/status", service.read("orphan").trim());
-    let parent = format!("PPid:\t{}\n", holder.pid());
+    let keeper = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", holder.pid()));
+    let parent = format!("PPid:\t{}\n", keeper.unwrap().trim());
     assert!(std::fs::read_to_string(&status).unwrap().contains(&parent));
 
     terminate_processes("987661");

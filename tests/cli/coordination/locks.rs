@@ -94,7 +94,7 @@ fn rm_keeps_the_queues_of_held_file_locks() {
 }
 
 #[test]
-fn a_queue_that_is_shared_with_curator_gives_a_warning() {
+fn a_queue_that_is_shared_with_curator_is_refused() {
     let mut server = Znoded::start();
     let service = Service::of(&mut server);
     let mut curator = service.client();
@@ -104,12 +104,18 @@ fn a_queue_that_is_shared_with_curator_gives_a_warning() {
     assert_eq!(service.sh("znode lock /other true; znode locks > /dev/null").output(), "");
 
     for command in ["lock", "elect"] {
-        let list = "znode locks /job | awk 'NR > 1 { print $4, $7 }'";
-        let ran = service.sh(&format!("znode {command} --name shell /job {list}"));
-        let warnings = ["/job: Curator also uses this path", "/job: mixed queue"];
-        assert_eq!((ran.code, ran.stdout.as_str()), (0, "holds java\nwaits shell\n"));
-        assert_eq!(warnings.map(|text| ran.stderr.matches(text).count()), [1, 1], "{}", ran.stderr);
+        let ran = service.sh(&format!("znode {command} /job echo ran"));
+        ran.says_only(1, &["/job: Curator also uses this path"]);
+        service.wait_for_children("/job", 1);
     }
+
+    // As kazoo creates it.
+    curator
+        .create_with("/job/5f__lock__", Some(b"kazoo"), CreateMode::EphemeralSequential)
+        .unwrap();
+    let ran = service.sh("znode locks /job | awk 'NR > 1 { print $4, $7 }'");
+    assert_eq!((ran.code, ran.stdout.as_str()), (0, "holds java\nwaits kazoo\n"));
+    assert_eq!(ran.stderr.matches("/job: mixed queue").count(), 1, "{}", ran.stderr);
 }
 
 #[test]

@@ -76,14 +76,20 @@ fn a_lost_lock_has_its_own_exit_code_and_hook(service: &mut Service) {
     assert_eq!(service.read("got"), "in\nlost /l\n");
 }
 
-fn a_command_that_handles_sigterm_returns_its_own_status(service: &mut Service) {
+fn a_command_that_handles_sigterm_returns_its_own_status_but_never_0(service: &mut Service) {
     let proxy = Proxy::of(&service.server.address());
-    let script = "znode --timeout 4s lock /l sh -c 'trap \"exit 9\" TERM; echo in >> got; \
-                  while :; do sleep 0.1; done'";
-    let mut holder = service.start_to(proxy.address(), script);
-    service.wait_for_line("got", "in");
+    let holders = [(9, 9), (0, 75)].map(|(own, expected)| {
+        let job =
+            format!("trap \"exit {own}\" TERM; echo {own} >> got; while :; do sleep 0.1; done");
+        let script = format!("znode --timeout 4s lock /l{own} sh -c '{job}'");
+        let holder = service.start_to(proxy.address(), &script);
+        service.wait_for_line("got", &own.to_string());
+        (holder, expected)
+    });
     proxy.fall_silent();
-    assert_eq!(holder.wait(SOON).and_then(|status| status.code()), Some(9));
+    for (mut holder, expected) in holders {
+        assert_eq!(holder.wait(SOON).and_then(|status| status.code()), Some(expected));
+    }
 }
 
 fn a_contender_that_loses_its_session_queues_again(service: &mut Service) {
@@ -137,7 +143,7 @@ on_znoded![|server| &mut super::Service::of(server);
     a_restart_of_the_replica_does_not_affect_the_command,
     the_command_of_an_isolated_holder_ends_before_the_next_one_starts,
     a_lost_lock_has_its_own_exit_code_and_hook,
-    a_command_that_handles_sigterm_returns_its_own_status,
+    a_command_that_handles_sigterm_returns_its_own_status_but_never_0,
     a_contender_that_loses_its_session_queues_again,
     waiting_respects_the_timeout_during_an_outage,
     an_isolated_leader_rejoins_the_election,

@@ -12,6 +12,7 @@ import time
 
 WAIT_SECONDS = 30
 IS_FS = sys.argv[2:] == ["fs"]
+CATCHES = 'trap "exit 3" INT; echo r""unning >&2; while :; do sleep 0.05; done'
 
 
 class Terminal:
@@ -111,7 +112,51 @@ def watch(terminal):
     terminal.expect("status 130")
 
 
+def caught(terminal):
+    for shell, output in [("sh", ""), ("bash", ""), ("bash", "> /dev/null")]:
+        terminal.run(f"""job='{CATCHES}' {shell} -c 'znode lock /l sh -c "$job" {output}; echo went on'""")
+        terminal.expect("running")
+        terminal.type("\x03")
+        terminal.expect("prompt> ")
+        terminal.run("znode lock /l echo st''atus $?")
+        terminal.expect("status 130")
+    assert "\nwent on" not in terminal.text, terminal.text
+
+
+def watch_caught(terminal):
+    terminal.run(f"znode fs watch f sh -c '{CATCHES}'; echo st''atus $?")
+    terminal.expect("running")
+    terminal.type("\x03")
+    terminal.expect("prompt> ")
+    assert "retrying" not in terminal.text, terminal.text
+
+
+def daemon(terminal):
+    terminal.run("""znode lock /l sh -c 'trap "" INT; setsid sleep 1000 &'""")
+    terminal.expect("waiting for process")
+    terminal.type("\x03")
+    terminal.expect("prompt> ")
+    terminal.run("znode lock -n /l echo fr''ee")
+    terminal.expect("free")
+    assert terminal.text.count("waiting for process") == 1, terminal.text
+
+
+def long_stop(terminal):
+    terminal.run("znode lock /l sh -c 'echo r''unning; read -r line; echo \"got <$line>\"'")
+    terminal.expect("running")
+    terminal.type("\x1a")
+    terminal.expect("Stopped")
+    # Longer than the session timeout.
+    time.sleep(5)
+    terminal.run("fg; echo st''atus $?")
+    terminal.expect("read -r line")
+    terminal.type("hello\n")
+    terminal.expect("got <hello>")
+    terminal.expect("status 0")
+
+
 terminal = Terminal()
-{"reads": reads, "interrupt": interrupt, "stop": stop, "pipeline": pipeline, "watch": watch}[sys.argv[1]](terminal)
+STEPS = [reads, interrupt, stop, pipeline, watch, caught, watch_caught, daemon, long_stop]
+{step.__name__: step for step in STEPS}[sys.argv[1]](terminal)
 os.close(terminal.fd)
 os.waitpid(terminal.pid, 0)

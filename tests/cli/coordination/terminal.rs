@@ -23,6 +23,10 @@ fn an_interrupt_key_ends_the_command_and_the_script_around_it(service: &mut Serv
     drive(service, "interrupt");
 }
 
+fn the_script_learns_of_an_interrupt_key_that_the_command_catches(service: &mut Service) {
+    drive(service, "caught");
+}
+
 fn a_stopped_command_continues_in_the_foreground(service: &mut Service) {
     drive(service, "stop");
 }
@@ -34,6 +38,7 @@ fn a_pipeline_keeps_the_terminal_until_the_command_needs_it(service: &mut Servic
 on_znoded![|server| &mut super::Service::of(server);
     the_command_reads_from_the_terminal,
     an_interrupt_key_ends_the_command_and_the_script_around_it,
+    the_script_learns_of_an_interrupt_key_that_the_command_catches,
     a_stopped_command_continues_in_the_foreground,
     a_pipeline_keeps_the_terminal_until_the_command_needs_it,
 ];

@@ -6,9 +6,9 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use znodefs_tests::binaries::source_directory;
-use znodefs_tests::{Background, Deadline};
+use znodefs_tests::{Background, Server, Znoded, wait_until};
 
-use crate::hosts::{Hosts, soft_and_hard, wait_for_start};
+use crate::hosts::{Hosts, NEXT_JOB, SHORT_SESSION, SOON, children_of, keeper_of, soft_and_hard};
 
 fn exit_codes_and_arguments_are_those_of_the_command(hosts: &mut Hosts) {
     assert_eq!(hosts.sh("znode fs flock lock sh -c 'exit 7'").code, 7);
@@ -41,19 +41,19 @@ fn the_lock_is_that_of_flock(hosts: &mut Hosts) {
     reader.wait_for("in");
     hosts.remote("flock -sn lock true; znode fs flock -sn lock true");
     assert_eq!(hosts.there.sh("flock -n lock true").code, 1);
-    for (options, code) in [("-n", 1), ("-n -E 9", 9), ("-w 0 -E 9", 9), ("-w 0.5 -E 0", 0)] {
+    for (options, code) in [("-n", 1), ("-n -E 9", 9), ("-w 0 -E 9", 9), ("-w .5 -E 0", 0)] {
         let ran = hosts.there.sh(&format!("znode fs flock {options} lock touch ~/ran"));
-        ran.says_only(code, &["lock: another process holds the lock"]);
+        assert_eq!((ran.code, ran.output()), (code, String::new()), "cron would send a mail");
     }
+    let ran = hosts.there.sh("znode fs flock --verbose -n lock touch ~/ran");
+    ran.says_only(1, &["lock: another process holds the lock"]);
     assert!(!hosts.home.join("ran").exists());
 
     let script = "exec znode fs flock -w 60 lock echo next";
     let mut next = Background::in_shell(&hosts.there.shell(), script);
     hosts.wait_for_waiter();
-    let handover = Deadline::after(Duration::from_millis(500));
     reader.process().signal(Signal::SIGTERM);
     next.wait_for("next");
-    assert!(handover.has_passed(), "a caller that has waited gives the last job time to die");
     assert_eq!([reader.code(), next.code()], [143, 0]);
 }
 
@@ -66,25 +66,109 @@ fn the_lock_lasts_until_all_processes_have_exited(hosts: &mut Hosts) {
     assert_eq!(holder.code(), 0);
 }
 
+fn with_close_the_lock_ends_with_the_command(hosts: &mut Hosts) {
+    let daemon = "(until [ -e ~/go ]; do sleep 0.05; done; touch ~/alive) &> /dev/null &";
+    let job = format!("ls -l /proc/$$/fd | grep -c /lock$; {daemon}");
+    assert_eq!(hosts.sh(&format!("znode fs flock -o lock bash -c '{job}'")).ok(), "0\n");
+    hosts.there.sh("flock -n lock true").ok();
+    hosts.touch("go");
+    wait_until("the daemon goes on", SOON, || hosts.home.join("alive").exists());
+}
+
+#[test]
+fn the_lines_of_flock_work_or_get_advice() {
+    let server = Znoded::start();
+    let hosts = Hosts::of(&server.address(), "soft");
+    let mode = "-c 'flock -sn lock echo shared || echo exclusive'";
+    for (options, expected) in [
+        ("-x", "exclusive\n"),
+        ("-en", "exclusive\n"),
+        ("-s -x", "exclusive\n"),
+        ("-x -s", "shared\n"),
+        ("--shared --nonblock --conflict-exit-code 3", "shared\n"),
+        ("--exclusive --wait=.5 --close", "exclusive\n"),
+        ("--nb -n -w 5 -E0 --nonblocking", "exclusive\n"),
+    ] {
+        let ran = hosts.sh(&format!("znode fs flock {options} lock {mode}"));
+        assert_eq!(ran.ok(), expected, "{options}");
+    }
+    for (shell, expected) in [("-u SHELL", "/bin/sh\n"), ("SHELL=/bin/bash", "/bin/bash\n")] {
+        let ran = hosts.sh(&format!("env {shell} znode fs flock lock --command 'echo $0'"));
+        assert_eq!(ran.ok(), expected);
+    }
+    for (line, advice) in [
+        ("-n 9", "znode fs flock FILE -c"),
+        ("-u lock", "--break"),
+        ("-F lock true", "leave it out"),
+        ("--fcntl lock true", "leave them out"),
+        ("--timeout 5 lock true", "use -w"),
+        ("lock", "missing command"),
+        ("lock -c true more", "cannot be used with"),
+    ] {
+        let ran = hosts.sh(&format!("znode fs flock {line}"));
+        assert!(ran.code == 2 && ran.stderr.contains(advice), "{line}: {}", ran.stderr);
+    }
+
+    let unused = "export ZNODE_SERVERS= ZNODE_TLS_CA= JUTE_MAXBUFFER=x ZNODE_CONFIG=/missing";
+    hosts.sh(&format!("{unused}; znode fs flock lock znode fs write f echo value")).ok();
+    assert_eq!(hosts.sh(&format!("{unused}; znode ls /")).code, 2);
+}
+
+/// One has left the process group and ignores SIGTERM, and one ignores SIGINT.
+#[test]
+fn a_signal_ends_the_processes_that_outlive_the_command() {
+    let server = Znoded::start();
+    let hosts = Hosts::of(&server.address(), "soft");
+    let daemon = "while [ -e ~/inside ]; do (true &); sleep 0.1; done";
+    for (signal, start) in [(Signal::SIGTERM, "trap \"\" TERM; setsid"), (Signal::SIGINT, "")] {
+        let job =
+            format!("exec 8> ~/inside; flock 8; {start} sh -c \"{daemon}\" & echo $$; exit 3");
+        let mut holder = hosts.start(&format!("exec znode fs flock lock sh -c '{job}'"));
+        let command = format!("/proc/{}", holder.process().wait_for_log("\n").trim());
+        wait_until("the command is reaped", SOON, || !std::path::Path::new(&command).exists());
+        let keeper = keeper_of(&mut holder);
+        wait_until("so are the orphans", SOON, || children_of(keeper).len() == 1);
+
+        holder.process().signal(signal);
+        assert_eq!(holder.code(), 3);
+        hosts.there.sh(&format!("flock -n lock {NEXT_JOB}")).ok();
+    }
+}
+
 fn a_signal_to_the_listed_process_reaches_the_command(hosts: &mut Hosts) {
     let job = "trap 'flock -n lock true || exit 4' TERM; echo in; while :; do sleep 0.05; done";
     let mut holder = hosts.start(&format!("exec znode fs flock lock sh -c \"{job}\""));
     holder.wait_for("in");
-    wait_for_start(&mut holder);
     let listing = hosts.locks("");
     let listed = listing.split(":znode").next().and_then(|name| name.rsplit(':').next());
     kill(Pid::from_raw(listed.unwrap().parse().expect(&listing)), Signal::SIGTERM).unwrap();
     assert_eq!(holder.code(), 4, "the command handles the signal under the lock");
 }
 
-fn the_terminal_works_as_with_znode_lock(hosts: &mut Hosts) {
+fn drive_terminal(hosts: &Hosts, steps: &[&str]) {
     let script = source_directory().join("tests/cli/coordination/terminal.py");
     std::fs::copy(script, hosts.home.join("terminal.py")).unwrap();
-    for step in ["reads", "interrupt", "stop", "pipeline", "watch"] {
+    for step in steps {
         let mut python = Command::new("/usr/bin/python3");
         python.arg("-B").arg(hosts.home.join("terminal.py")).args([step, "fs"]);
         hosts.here.shell().run(&mut python).ok();
     }
+}
+
+fn the_terminal_works_as_with_znode_lock(hosts: &mut Hosts) {
+    drive_terminal(hosts, &["reads", "interrupt", "stop", "pipeline", "watch"]);
+}
+
+#[test]
+fn a_caught_interrupt_key_ends_the_script_the_watch_and_the_wait_for_a_daemon() {
+    let server = Znoded::start();
+    drive_terminal(&Hosts::of(&server.address(), "soft"), &["caught", "watch_caught", "daemon"]);
+}
+
+#[test]
+fn a_job_goes_on_after_a_long_stop() {
+    let server = Znoded::start();
+    drive_terminal(&Hosts::of(&server.address(), SHORT_SESSION), &["long_stop"]);
 }
 
 /// `znode fs flock` confirms its lock with these two calls.
@@ -128,6 +212,7 @@ soft_and_hard![
     paths_outside_a_mount_are_refused,
     the_lock_is_that_of_flock,
     the_lock_lasts_until_all_processes_have_exited,
+    with_close_the_lock_ends_with_the_command,
     a_signal_to_the_listed_process_reaches_the_command,
     the_terminal_works_as_with_znode_lock,
     the_mount_confirms_a_lock_through_the_leader_and_without_events,

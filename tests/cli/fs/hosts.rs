@@ -7,7 +7,9 @@ use nix::sys::signal::Signal;
 use nix::unistd::{Pid, geteuid};
 use znodefs_tests::process::send_signal;
 use znodefs_tests::shell::SERVICE_USER;
-use znodefs_tests::{Background, Directory, Mount, Proxy, Ran, Shell, binary, wait_until};
+use znodefs_tests::{
+    Background, Directory, LastRelease, Mount, Proxy, Ran, Shell, binary, wait_until,
+};
 
 pub const SOON: Duration = Duration::from_secs(20);
 
@@ -123,6 +125,14 @@ impl Hosts {
         next
     }
 
+    /// Like [`Hosts::queue`] with flock(1), which starts its job at once in every release.
+    pub fn queue_plain(&self) -> Background {
+        let next =
+            Background::in_shell(&self.there.shell(), &format!("exec flock lock {NEXT_JOB}"));
+        self.wait_for_waiter();
+        next
+    }
+
     pub fn wait_for_waiter(&self) {
         wait_until("a caller waits", SOON, || self.locks("").contains(" waits "));
     }
@@ -130,6 +140,11 @@ impl Hosts {
     /// Runs `znode locks`.
     pub fn locks(&self, arguments: &str) -> String {
         self.there.shell().sh(&format!("znode -s $SERVER locks {arguments}")).ok()
+    }
+
+    /// Replaces the mount of this host by one of the last release, in another directory.
+    pub fn mount_here_with(&mut self, release: &LastRelease) {
+        self.here = release.mount(self.link.address(), &["-o", &self.options]);
     }
 
     pub fn restart(&mut self, signal: Signal) {
@@ -160,9 +175,17 @@ impl Hosts {
 
 /// Returns the helper process of a running `znode fs`.
 pub fn helper_of(command: &mut Background) -> Pid {
-    let znode = command.process().pid();
-    let children = std::fs::read_to_string(format!("/proc/{znode}/task/{znode}/children")).unwrap();
-    Pid::from_raw(children.split(' ').next().unwrap().parse().unwrap())
+    children_of(command.process().pid())[0]
+}
+
+/// Returns the process that has started the job of a running `znode fs flock`.
+pub fn keeper_of(command: &mut Background) -> Pid {
+    children_of(command.process().pid())[1]
+}
+
+pub fn children_of(process: impl std::fmt::Display) -> Vec<Pid> {
+    let list = std::fs::read_to_string(format!("/proc/{process}/task/{process}/children")).unwrap();
+    list.split_whitespace().map(|pid| Pid::from_raw(pid.parse().unwrap())).collect()
 }
 
 /// Waits until a `znode fs` whose command has begun passes SIGTERM on. Until it learns of that

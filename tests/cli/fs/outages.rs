@@ -6,14 +6,13 @@ use nix::sys::signal::Signal;
 use znodefs_tests::deadline::pause;
 use znodefs_tests::{Background, Ensemble, Server, wait_until};
 
-use crate::hosts::{Hosts, NEXT_JOB, SHORT_SESSION, SOON, assert_handover, soft_and_hard};
+use crate::hosts::{
+    Frozen, Hosts, NEXT_JOB, SHORT_SESSION, SOON, assert_handover, keeper_of, soft_and_hard,
+};
 
 pub fn a_cut_ends_the_job_before_the_next_one_starts(hosts: &mut Hosts) {
     let holder = hosts.hold("");
-    // Plain flock adds no delay.
-    let script = format!("exec flock lock {NEXT_JOB}");
-    let next = Background::in_shell(&hosts.there.shell(), &script);
-    hosts.wait_for_waiter();
+    let next = hosts.queue_plain();
     hosts.link.fall_silent();
     assert_handover(holder, 75, next);
     hosts.link.speak();
@@ -52,6 +51,20 @@ fn a_caller_that_was_stopped_at_the_grant_runs_its_job(hosts: &mut Hosts) {
     pause(Duration::from_secs(5));
     next.process().signal(Signal::SIGCONT);
     assert_eq!(next.code(), 0, "{}", next.process().log_text());
+}
+
+fn a_stopped_znode_keeps_its_lock_and_delays_no_kill(hosts: &mut Hosts) {
+    let mut holder = hosts.hold("");
+    let next = hosts.queue_plain();
+    holder.process().signal(Signal::SIGSTOP);
+    // Longer than a lease.
+    pause(Duration::from_secs(5));
+    assert_eq!(hosts.there.sh(NEXT_JOB).code, 1, "the job runs");
+    hosts.link.fall_silent();
+    next.wait_for("alone");
+    holder.process().signal(Signal::SIGCONT);
+    assert_handover(holder, 75, next);
+    hosts.link.speak();
 }
 
 /// The pipe shows that no process that is left behind keeps the caller's output open.
@@ -154,16 +167,24 @@ fn a_hundred_distant_holders_keep_their_locks() {
 }
 
 fn the_job_is_fenced(hosts: &mut Hosts) {
+    assert_fenced(hosts, "");
+}
+
+fn a_job_without_the_descriptor_is_fenced(hosts: &mut Hosts) {
+    assert_fenced(hosts, "-o");
+}
+
+fn assert_fenced(hosts: &Hosts, options: &str) {
     let job = "echo in; until [ -e ~/go ]; do sleep 0.05; done; mkdir late; echo tried";
-    let mut holder = hosts.start(&format!("exec znode fs flock lock sh -c '{job}'"));
+    let mut holder = hosts.start(&format!("exec znode fs flock {options} lock sh -c '{job}'"));
     holder.wait_for("in");
-    // A suspended `znode` cannot stop its job.
-    holder.process().signal(Signal::SIGSTOP);
+    // A suspended keeper cannot stop its job.
+    let frozen = Frozen::new(keeper_of(&mut holder));
     hosts.locks("--break /lock");
     hosts.sh("true").ok();
     hosts.touch("go");
     holder.wait_for("tried");
-    holder.process().signal(Signal::SIGCONT);
+    drop(frozen);
     assert_eq!(holder.code(), 75);
     assert!(!hosts.remote("ls").contains("late"));
 }
@@ -174,9 +195,11 @@ soft_and_hard![
     a_frozen_mount_ends_the_job_before_the_next_one_starts,
     a_job_that_hangs_in_the_mount_is_left_behind,
     a_caller_that_was_stopped_at_the_grant_runs_its_job,
+    a_stopped_znode_keeps_its_lock_and_delays_no_kill,
 ];
 soft_and_hard![
     signals_and_time_limits_work_in_an_outage,
     signals_and_time_limits_work_on_a_frozen_mount,
     the_job_is_fenced,
+    a_job_without_the_descriptor_is_fenced,
 ];

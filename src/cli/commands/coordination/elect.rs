@@ -12,6 +12,7 @@ use crate::cli::connector::{Connector, close};
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::print_line;
 use crate::cli::supervise::held_lock::{Acquisition, LockAttempt, default_identifier};
+use crate::cli::supervise::protocol::Extent;
 use crate::cli::supervise::signals::{self, Signals};
 
 /// Run a command while leading, or print the current leader
@@ -79,9 +80,9 @@ impl ElectCommand {
                 Acquisition::Unavailable(message) => return Err(Failure::failed(message)),
                 Acquisition::Interrupted(signal) => return Ok(signals::die_of(signal)),
             };
-            let result = lock.run(connector, &self.command, false, &mut signals).await?;
-            if !result.lock_lost {
-                return Ok(result.exit.propagate());
+            let exit = lock.run(connector, &self.command, Extent::All, &mut signals).await?;
+            if !exit.is_lock_lost {
+                return Ok(exit.propagate());
             }
             reacquire = true;
             print_message(&format!("{}: lost leadership; rejoining the election", self.path));

@@ -9,7 +9,9 @@ use znodefs::recipe::LockMode;
 use crate::cli::arguments::{parse_path_below_root, parse_wait};
 use crate::cli::connector::Connector;
 use crate::cli::failure::{Failure, print_message};
+use crate::cli::supervise::child::EXIT_LOST;
 use crate::cli::supervise::held_lock::{Acquisition, LockAttempt, default_identifier};
+use crate::cli::supervise::protocol::Extent;
 use crate::cli::supervise::signals::{self, Signals};
 
 /// Run a command while holding a lock
@@ -17,14 +19,15 @@ use crate::cli::supervise::signals::{self, Signals};
 /// Works like flock(1), but across machines. PATH is a znode, which is created if it does not
 /// exist. Contenders form a queue of ephemeral znodes below PATH, and each one watches only its
 /// predecessor. The Lock, ReadLock and WriteLock recipes of kazoo use the same queue (Lock ignores
-/// shared holders). The locks of Curator do not exclude this one; znode warns if it finds one in the
+/// shared holders). The locks of Curator do not exclude this one; znode fails if it finds one in the
 /// queue. 'znode fs flock' and flock(1) on a mount are another lock, which does not exclude this one
 /// either. So PATH must not be a file there, or a lock of mkdir.
 ///
 /// The command runs in its own process group, with the terminal if there is one. INT, TERM, HUP,
 /// QUIT, USR1, USR2, WINCH and TSTP are passed on to it. The lock is released after the command and
 /// everything it started, including daemons, have exited; with -o, as soon as the command itself
-/// has.
+/// has. If INT, TERM, HUP or QUIT has arrived by then or arrives later, daemons get SIGTERM, and
+/// SIGKILL after 5 s. Ctrl-C also reaches the calling script.
 ///
 /// If the servers do not answer for two thirds of the session timeout (--timeout), the command gets
 /// SIGTERM; after another sixth, all of its processes get SIGKILL. With znoded, the command has then
@@ -33,14 +36,14 @@ use crate::cli::supervise::signals::{self, Signals};
 /// is not affected if the servers restart within half the timeout, or if packets are dropped for up
 /// to a quarter of it.
 ///
-/// Two commands can overlap if the machine or znode itself was suspended, and for some seconds on
+/// Two commands can overlap if the machine was suspended, and for some seconds on
 /// Apache ZooKeeper, whose servers can confirm a session that is about to expire. To protect a
 /// resource in these cases, let it reject a ZNODE_LOCK_ZXID lower than the highest it has seen.
 ///
 /// znode cannot kill the processes of another user, and only names them. So write 'sudo znode lock
-/// PATH CMD', not 'znode lock PATH sudo CMD'. If znode itself gets SIGKILL, so does the command's
-/// process group; with -o, only until the command has exited. Processes in other groups escape, as
-/// under setsid(1) or timeout(1) in a script.
+/// PATH CMD', not 'znode lock PATH sudo CMD'. If znode itself is killed, the command gets SIGTERM, and
+/// SIGKILL within 2 s. The process job-keeper sees to that. If both are killed at once, only the
+/// command's process group gets SIGKILL. While znode is stopped, as by Ctrl-Z, its session runs out.
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "znode lock [OPTIONS] <PATH> <CMD>...")]
 #[command(after_help = "\
@@ -62,8 +65,8 @@ Environment of the command:
   ZNODE_SERVERS          the servers in use
 
 Exit status: that of the command, or 128 + N if signal N killed it; 69 if the command cannot be run;
-1 (or the CODE of -E) if the lock is not acquired in time; the CODE of --lost-exit-code, if given,
-when the lock was lost while the command ran; 1 on other failures; 2 on usage errors.
+1 (or the CODE of -E) if the lock is not acquired in time; 1 on other failures; 2 on usage errors.
+If the lock was lost while the command ran: the CODE of --lost-exit-code, or else 75 in place of 0.
 
 The --timeout option of flock is --wait here.")]
 pub struct LockCommand {
@@ -93,7 +96,8 @@ pub struct LockCommand {
     /// Release the lock when the command itself exits, even if it leaves processes running
     #[arg(short = 'o', long)]
     close: bool,
-    /// Exit code if the lock is lost while the command runs [default: exit status of the command]
+    /// Exit code if the lock is lost while the command runs [default: exit status of the command, or 75
+    /// if that is 0]
     #[arg(long, value_name = "CODE")]
     lost_exit_code: Option<u8>,
     /// Program to run, without arguments, after the lock is lost and the command has ended
@@ -138,14 +142,18 @@ impl LockCommand {
             }
             Acquisition::Interrupted(signal) => return Ok(signals::die_of(signal)),
         };
-        let result = lock.run(connector, &self.command, self.close, &mut signals).await?;
-        if result.lock_lost {
-            self.run_loss_hook(connector);
+        let extent = if self.close { Extent::Command } else { Extent::All };
+        let exit = lock.run(connector, &self.command, extent, &mut signals).await?;
+        if !exit.is_lock_lost {
+            return Ok(exit.propagate());
         }
-        match self.lost_exit_code {
-            Some(code) if result.lock_lost => Ok(ExitCode::from(code)),
-            _ => Ok(result.exit.propagate()),
-        }
+        self.run_loss_hook(connector);
+        Ok(match self.lost_exit_code {
+            Some(code) => ExitCode::from(code),
+            // A command that SIGTERM has cut short may exit with 0 too.
+            None if exit.code() == 0 => ExitCode::from(EXIT_LOST),
+            None => exit.propagate(),
+        })
     }
 
     /// Runs the program of `--on-lost`. Its failure is reported, but does not change the exit code.

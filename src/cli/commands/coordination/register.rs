@@ -15,6 +15,7 @@ use crate::cli::arguments::{
 use crate::cli::connector::{Connector, close};
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::supervise::child::{ChildCommand, CommandLine};
+use crate::cli::supervise::protocol::Extent;
 use crate::cli::supervise::signals::{self, Signals};
 
 /// Keep an ephemeral znode while a command runs
@@ -100,18 +101,12 @@ impl RegisterCommand {
     ) -> Result<ExitCode, Failure> {
         let mut environment = connector.environment();
         environment.push(("ZNODE_REGISTERED_PATH", registration.path()));
-        let line =
-            CommandLine { command: &self.command, environment, death_signal: Signal::SIGTERM };
-        let mut child = ChildCommand::start(&line)?;
+        let line = CommandLine::new(&self.command, Extent::All, Signal::SIGTERM);
+        let mut child = ChildCommand::start(CommandLine { environment, ..line })?;
         let mut gave_up = false;
         loop {
             tokio::select! {
-                exit = child.wait(signals, false) => {
-                    let exit = exit.map_err(|error| {
-                        Failure::failed(format!("cannot wait for the command: {error}"))
-                    })?;
-                    return Ok(exit.propagate());
-                }
+                exit = child.wait(signals) => return Ok(exit?.propagate()),
                 loss = registration.lost(), if !gave_up => {
                     let reason = self.describe_loss(loss);
                     gave_up = true;

@@ -1,62 +1,58 @@
 //! `znode fs flock`: runs a command while holding the lock of a file.
 
 use std::ffi::OsString;
-use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::io::IsTerminal;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd};
 use tokio::time::{Instant, sleep};
 use znodefs::recipe::boot_time;
-use znodefs::recipe::lease::Lease;
 
 use super::{End, absolute, failed, file_parser};
 use crate::cli::arguments::parse_wait;
 use crate::cli::failure::{Failure, print_message};
-use crate::cli::fs::connection::Connection;
 use crate::cli::fs::keys;
-use crate::cli::fs::link::{Confirmation, LockRequest, Packet, Reply, Request};
-use crate::cli::supervise::child::{ChildCommand, CommandLine};
-use crate::cli::supervise::guarded::{self, LeaseSource};
+use crate::cli::fs::link::{Connection, LockRequest, Reply, Request};
+use crate::cli::supervise::child::{ChildCommand, CommandLine, EXIT_LOST, JobLock};
+use crate::cli::supervise::protocol::Extent;
 use crate::cli::supervise::signals::Signals;
-use crate::cli::supervise::sleep_until;
-use crate::cli::supervise::watchdog::Watchdog;
+use crate::cli::supervise::{channel, sleep_until};
 
-/// EX_TEMPFAIL in sysexits.h.
-const EXIT_LOST: u8 = 75;
 /// How long `-n` waits for the servers, which is enough for an election.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Extra time for the last answer: after the deadline of `-w`, and for the release.
 const ANSWER_GRACE: Duration = Duration::from_secs(2);
-/// Scripts use the descriptors up to 9 for themselves.
-const INHERITED_DESCRIPTOR_MIN: i32 = 10;
 
 /// Run a command while holding the lock of a file, and stop it if the lock is lost
 ///
-/// Takes the lock of flock(1) on FILE, which is created if it does not exist. 'znode lock' is
-/// another lock: the two do not exclude each other. Signals and the terminal are handled as by
-/// 'znode lock', and the lock is released after the command and everything it started have exited.
+/// Takes the lock of flock(1) on FILE, which is created if it does not exist, and has its options,
+/// with -w for --timeout. 'znode lock' is another lock: the two do not exclude each other. Signals,
+/// the terminal and daemons are handled as by 'znode lock', and the lock is released after the command
+/// and everything it started have exited. After Ctrl-Z, the command keeps the lock.
 ///
 /// If this host is cut off or the mount hangs, the command gets SIGTERM after two thirds of the
-/// mount's session timeout, and all of its processes get SIGKILL after another sixth. They have then
-/// ended before another host can get the lock. If the mount or znode dies, they get SIGKILL at once.
-/// After the death of znode, a daemon escapes if it has left the process group and closed its files.
+/// mount's session timeout, and all of its processes get SIGKILL after another sixth. If the mount or
+/// znode ends, they get SIGTERM at once, and SIGKILL within 2 s. After 'znode locks --break' they get
+/// SIGKILL at once. In each case they have ended before another process can get the lock.
 ///
-/// 'znode locks --break' and a stop of the mount free the lock at once, so two commands can overlap.
-/// The holder kills its command within half a second of learning of it, and a caller that had to wait
-/// lets that time pass. Commands can also overlap if the machine or znode was suspended, on Apache
-/// ZooKeeper, and under sudo: write 'sudo znode fs flock', not 'znode fs flock FILE sudo'.
+/// Commands can overlap if the machine was suspended, if the lock is broken while this host is cut off,
+/// on Apache ZooKeeper, and under sudo: write 'sudo znode fs flock', not 'znode fs flock FILE sudo'. If
+/// znode and its process job-keeper are killed at once, only the command's process group is killed.
 ///
-/// With --once, FILE holds the last 100 keys, one a line. A command that fails, gets a signal through
-/// znode, or is killed before its key is recorded runs again at the next call. Give each job its own
-/// FILE, and write nothing else to it: a script's '9> FILE' erases the keys.
+/// With --once, FILE holds the last 64 KiB of keys, one a line. A command that fails, gets a signal
+/// through znode, or is killed before its key is recorded runs again at the next call. Give each job
+/// its own FILE, and write nothing else to it: a script's '9> FILE' erases the keys.
 #[derive(Debug, clap::Args)]
-#[command(override_usage = "znode fs flock [OPTIONS] <FILE> <CMD>...")]
+#[command(override_usage = "znode fs flock [OPTIONS] <FILE> <CMD>...
+       znode fs flock [OPTIONS] <FILE> -c <LINE>")]
+#[command(args_override_self = true)]
 #[command(after_help = "\
 Examples:
   znode fs flock /mnt/zk/shared/backup.lock run-backup
   znode fs flock -n -E 0 backup.lock run-backup     skip it if one is running
+  znode fs flock backup.lock -c 'dump | gzip > db.gz'
   znode fs flock --once v42 migrate.lock migrate    once for all hosts
   znode fs flock --once \"$(date -I)\" report.lock run-report
 
@@ -65,17 +61,36 @@ lock was lost; 69 if the command cannot be run; 1 (or the CODE of -E) if another
 1 in an outage, whatever -E says, and on other failures; 2 on usage errors.")]
 pub struct FlockCommand {
     /// Acquire a shared lock (other holders may use -s too)
-    #[arg(short)]
+    #[arg(short, long)]
     shared: bool,
+    /// Acquire an exclusive lock (default)
+    #[arg(short = 'x', visible_short_alias = 'e', long, overrides_with = "shared")]
+    exclusive: bool,
     /// Fail at once if the lock is held, and after 5 s in an outage
-    #[arg(short, conflicts_with = "wait")]
+    #[arg(short, long, visible_alias = "nb", alias = "nonblocking")]
     nonblock: bool,
     /// Fail if the lock is not acquired within this time, and 2 s later in an outage
-    #[arg(short, value_name = "SECS", value_parser = parse_wait)]
+    #[arg(short, long, value_name = "SECS", value_parser = parse_wait)]
     wait: Option<Duration>,
-    /// Exit code if -n or -w gives up because the lock is held
-    #[arg(short = 'E', value_name = "CODE", default_value_t = 1)]
+    /// Exit code if -n or -w gives up because the lock is held. Only a terminal or -v gets a message
+    #[arg(short = 'E', long, value_name = "CODE", default_value_t = 1)]
     conflict_exit_code: u8,
+    /// Release the lock when the command itself exits, and do not pass its descriptor on
+    #[arg(short = 'o', long)]
+    close: bool,
+    /// Run a command line with $SHELL or /bin/sh, in place of CMD
+    #[arg(short = 'c', long = "command", value_name = "LINE", conflicts_with = "command")]
+    #[arg(allow_hyphen_values = true)]
+    line: Option<OsString>,
+    // Options of flock(1), accepted only to explain the alternative.
+    #[arg(short, long, hide = true)]
+    unlock: bool,
+    #[arg(short = 'F', long, hide = true)]
+    no_fork: bool,
+    #[arg(long, hide = true)]
+    fcntl: bool,
+    #[arg(long, alias = "length", hide = true)]
+    start: Option<OsString>,
     /// Do nothing if FILE has KEY, and record KEY if the command succeeds
     #[arg(long, value_name = "KEY", value_parser = keys::parse, conflicts_with = "shared")]
     once: Option<String>,
@@ -83,94 +98,148 @@ pub struct FlockCommand {
     #[arg(value_parser = file_parser(), value_hint = clap::ValueHint::FilePath)]
     file: PathBuf,
     /// Command and arguments, run without a shell
-    #[arg(required = true, trailing_var_arg = true, value_name = "CMD")]
+    #[arg(trailing_var_arg = true, value_name = "CMD")]
     command: Vec<OsString>,
 }
 
 impl FlockCommand {
+    /// Rejects the forms of flock(1) that cannot work here.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        let has_command = self.line.is_some() || !self.command.is_empty();
+        let is_number = self.file.to_str().is_some_and(|file| file.parse::<u32>().is_ok());
+        let refusal = if self.unlock {
+            "-u is not supported: the lock ends with the command (end that, or use 'znode locks \
+             --break')"
+        } else if self.no_fork {
+            "-F is not supported: znode must stay to stop the command (leave it out)"
+        } else if self.fcntl || self.start.is_some() {
+            "--fcntl, --start and --length are not supported: on a mount, every lock covers the \
+             whole file and excludes those of fcntl (leave them out)"
+        } else if has_command {
+            return Ok(());
+        } else if is_number {
+            "cannot lock a descriptor: znode must start the command to be able to stop it (use \
+             \"znode fs flock FILE -c 'COMMANDS'\" in place of \"( flock 9; COMMANDS ) 9> FILE\")"
+        } else {
+            "missing command (use 'znode fs flock FILE CMD...')"
+        };
+        Err(Failure::usage(refusal))
+    }
+
+    fn job(&self) -> Vec<OsString> {
+        let Some(line) = &self.line else { return self.command.clone() };
+        let shell = std::env::var_os("SHELL").filter(|shell| !shell.is_empty());
+        vec![shell.unwrap_or_else(|| "/bin/sh".into()), "-c".into(), line.clone()]
+    }
+
     pub(super) async fn run(
         self,
         helper: &Connection,
         signals: &mut Signals,
     ) -> Result<End, Failure> {
         let max_wait = if self.nonblock { Some(Duration::ZERO) } else { self.wait };
+        let path = absolute(&self.file)?;
+        let job = self.job();
         let request = LockRequest {
-            path: absolute(&self.file)?,
+            is_program: runs(&job, Path::new(&path)),
+            path,
             is_shared: self.shared,
             deadline: max_wait.map(|max_wait| boot_time() + max_wait),
             key: self.once.clone(),
         };
-        helper.send(&Request::Lock(request), None);
+        let (sender, notices) = channel::pair().map_err(|error| failed(&self.file, error))?;
+        helper.send(&Request::Lock(request), Some(sender.as_fd()));
+        drop(sender);
 
         let limit =
-            max_wait.map(
-                |max_wait| {
-                    if max_wait.is_zero() { ANSWER_TIMEOUT } else { max_wait + ANSWER_GRACE }
-                },
-            );
-        let packet = tokio::select! {
-            packet = receive_grant(helper) => packet,
-            signal = signals.next_terminating() => return Ok(End::Signal(signal)),
-            () = sleep_until(limit.map(|limit| Instant::now() + limit)) => {
-                return Err(failed(&self.file, "no answer from the mount or its servers"));
+            |wait: Duration| if wait.is_zero() { ANSWER_TIMEOUT } else { wait + ANSWER_GRACE };
+        let give_up_at = max_wait.map(|max_wait| Instant::now() + limit(max_wait));
+        let mut child = None;
+        loop {
+            let packet = tokio::select! {
+                biased;
+                signal = signals.next_terminating() => return Ok(End::Signal(signal)),
+                packet = helper.receive() => packet,
+                () = sleep_until(give_up_at) => {
+                    return Err(failed(&self.file, "no answer from the mount or its servers"));
+                }
+            };
+            match (packet, &mut child) {
+                ((Reply::Opened, Some(file)), _) => {
+                    // An earlier keeper must not pass for a process of the next job.
+                    drop(child.take());
+                    child = Some(self.prepare(&job, &notices, file)?);
+                }
+                ((Reply::Locked { session_timeout }, _), Some(child)) => {
+                    return self.run_job(helper, child, session_timeout, signals).await;
+                }
+                ((Reply::Done, _), _) => return Ok(End::Code(0)),
+                ((Reply::Conflict, _), _) => {
+                    // cron would mail the message.
+                    if std::io::stderr().is_terminal() || tracing::enabled!(tracing::Level::INFO) {
+                        self.say("another process holds the lock ('znode locks' shows which)");
+                    }
+                    return Ok(End::Code(self.conflict_exit_code));
+                }
+                ((Reply::Failed(reason), _), _) => return Err(failed(&self.file, reason)),
+                _ => return Err(failed(&self.file, "cannot receive the locked file")),
             }
-        };
-        match packet {
-            (Reply::Locked(confirmation), Some(file)) => {
-                self.run_job(HeldFile { helper, confirmation }, file, signals).await
-            }
-            (Reply::Done, _) => Ok(End::Code(0)),
-            (Reply::Conflict, _) => {
-                self.say("another process holds the lock ('znode locks' shows which)");
-                Ok(End::Code(self.conflict_exit_code))
-            }
-            (Reply::Failed(reason), _) => Err(failed(&self.file, reason)),
-            _ => Err(failed(&self.file, "cannot receive the locked file")),
         }
+    }
+
+    fn prepare(
+        &self,
+        job: &[OsString],
+        notices: &OwnedFd,
+        file: OwnedFd,
+    ) -> Result<ChildCommand, Failure> {
+        let name = self.file.to_string_lossy().into_owned();
+        let lock = Some(JobLock { name, notices: notices.as_fd(), file: Some(file) });
+        let extent = if self.close { Extent::Command } else { Extent::All };
+        let line = CommandLine::new(job, extent, Signal::SIGKILL);
+        ChildCommand::prepare(CommandLine { lock, is_on_mount: true, ..line })
     }
 
     async fn run_job(
         &self,
-        mut lock: HeldFile<'_>,
-        file: OwnedFd,
+        helper: &Connection,
+        child: &mut ChildCommand,
+        session_timeout: Duration,
         signals: &mut Signals,
     ) -> Result<End, Failure> {
-        // The mount fences the processes that have this descriptor.
-        let not_passed = |errno| failed(&self.file, format!("cannot pass the lock on: {errno}"));
-        let inherited = fcntl_dupfd_cloexec(&file, INHERITED_DESCRIPTOR_MIN).map_err(not_passed)?;
-        fcntl_setfd(&inherited, FdFlags::empty()).map_err(not_passed)?;
-        let line = CommandLine {
-            command: &self.command,
-            environment: Vec::new(),
-            death_signal: Signal::SIGKILL,
-        };
-        let mut child = ChildCommand::start_on_mount(&line, None)?;
-        let name = self.file.to_string_lossy();
-        let result = guarded::wait(&name, &mut child, &mut lock, false, signals).await?;
-        if result.lock_lost {
+        child.begin();
+        let exit = child.wait(signals).await?;
+        if exit.is_lock_lost {
             return Ok(End::Code(EXIT_LOST));
         }
 
-        // A command that a signal has cut short may exit with 0 too.
-        if result.exit.code() == 0
-            && child.termination_signal().is_none()
-            && let Some(end) = self.conclude(&lock, signals).await
-        {
-            return Ok(end);
-        }
-        if !result.exit.is_abandoned() {
+        let end = match (exit.code(), exit.signal) {
+            (0, None) => match self.conclude(helper, session_timeout, signals).await {
+                Some(end) => return Ok(end),
+                None => End::Like(exit),
+            },
+            // A command that a signal has cut short may exit with 0 too, so it gets no key.
+            (0, Some(signal)) if self.once.is_some() => End::Signal(signal),
+            _ => End::Like(exit),
+        };
+        if !exit.is_abandoned {
             // If this fails, the lock ends with the file or the session.
-            lock.ask(&Request::Unlock, ANSWER_GRACE, signals).await;
+            ask(helper, &Request::Unlock, ANSWER_GRACE, signals).await;
         }
-        Ok(End::Like(result.exit))
+        Ok(end)
     }
 
     /// Makes sure that a successful job had its lock to the end, and records its key. Returns how
     /// to end if that fails.
-    async fn conclude(&self, lock: &HeldFile<'_>, signals: &mut Signals) -> Option<End> {
+    async fn conclude(
+        &self,
+        helper: &Connection,
+        session_timeout: Duration,
+        signals: &mut Signals,
+    ) -> Option<End> {
         let has_key = self.once.is_some();
-        let limit = if has_key { lock.confirmation.session_timeout } else { ANSWER_GRACE };
-        let reason = match lock.ask(&Request::Record, limit, signals).await {
+        let limit = if has_key { session_timeout } else { ANSWER_GRACE };
+        let reason = match ask(helper, &Request::Record, limit, signals).await {
             Answer::Done => return None,
             // The lease has covered the whole job.
             Answer::None if !has_key => return None,
@@ -192,29 +261,21 @@ impl FlockCommand {
     }
 }
 
-/// Returns the answer to a request for the lock. If this process was stopped when the lock was
-/// granted, it waits for a recent confirmation.
-async fn receive_grant(helper: &Connection) -> Packet<Reply> {
-    let mut packet = helper.receive().await;
-    while let (Reply::Locked(confirmation), _) = &mut packet
-        && !confirmation.is_recent(boot_time())
-    {
-        match helper.receive().await {
-            (Reply::Confirmed(newer), _) => *confirmation = newer,
-            (Reply::Lost(reason), _) => {
-                return (Reply::Failed(format!("lock lost: {reason}")), None);
-            }
-            (Reply::Failed(reason), _) => return (Reply::Failed(reason), None),
-            _ => {}
-        }
+/// Returns whether a job is `./FILE`, `sh FILE` or `sh -c ./FILE`. A script without `#!` shows
+/// nothing else that tells it from a list of keys.
+fn runs(job: &[OsString], file: &Path) -> bool {
+    let is_file = |word: &OsString| std::path::absolute(word).is_ok_and(|path| path == file);
+    let Some((program, arguments)) = job.split_first() else { return false };
+    let is_shell = ["sh", "bash", "dash", "ksh", "zsh"]
+        .iter()
+        .any(|shell| Path::new(program).ends_with(shell));
+    if is_shell {
+        return arguments
+            .iter()
+            .find(|word| !word.as_encoded_bytes().starts_with(b"-"))
+            .is_some_and(is_file);
     }
-    packet
-}
-
-/// A lock that the helper keeps confirming.
-struct HeldFile<'a> {
-    helper: &'a Connection,
-    confirmation: Confirmation,
+    program.as_encoded_bytes().contains(&b'/') && is_file(program)
 }
 
 enum Answer {
@@ -226,42 +287,26 @@ enum Answer {
     None,
 }
 
-impl HeldFile<'_> {
-    async fn ask(&self, request: &Request, limit: Duration, signals: &mut Signals) -> Answer {
-        self.helper.send(request, None);
-        let answer = async {
-            loop {
-                match self.helper.receive().await {
-                    (Reply::Done, _) => return Answer::Done,
-                    (Reply::Failed(reason), _) => return Answer::Failed(reason),
-                    (Reply::Lost(reason), _) => return Answer::Lost(reason),
-                    _ => {}
-                }
-            }
-        };
-        tokio::select! {
-            answer = answer => answer,
-            signal = signals.next_terminating() => Answer::Interrupted(signal),
-            () = sleep(limit) => Answer::None,
-        }
-    }
-}
-
-impl LeaseSource for HeldFile<'_> {
-    fn lease(&self) -> Lease {
-        Lease::new(self.confirmation.asked_at, self.confirmation.session_timeout)
-    }
-
-    async fn renew_until_lost(&mut self, watchdog: &Watchdog) -> String {
+async fn ask(
+    helper: &Connection,
+    request: &Request,
+    limit: Duration,
+    signals: &mut Signals,
+) -> Answer {
+    helper.send(request, None);
+    let answer = async {
         loop {
-            match self.helper.receive().await {
-                (Reply::Confirmed(confirmation), _) => {
-                    self.confirmation = confirmation;
-                    watchdog.renew(self.lease());
-                }
-                (Reply::Lost(reason) | Reply::Failed(reason), _) => return reason,
+            match helper.receive().await {
+                (Reply::Done, _) => return Answer::Done,
+                (Reply::Failed(reason), _) => return Answer::Failed(reason),
+                (Reply::Lost(reason), _) => return Answer::Lost(reason),
                 _ => {}
             }
         }
+    };
+    tokio::select! {
+        answer = answer => answer,
+        signal = signals.next_terminating() => Answer::Interrupted(signal),
+        () = sleep(limit) => Answer::None,
     }
 }

@@ -8,8 +8,7 @@ use tokio::time::Instant;
 
 use super::{End, absolute, failed};
 use crate::cli::failure::{Failure, print_message};
-use crate::cli::fs::connection::Connection;
-use crate::cli::fs::link::{Reply, Request};
+use crate::cli::fs::link::{Connection, Reply, Request};
 use crate::cli::supervise::rerun::{Rerun, RunEvent};
 use crate::cli::supervise::signals::{self, Signals};
 use crate::cli::supervise::sleep_until;

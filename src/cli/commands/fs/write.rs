@@ -14,9 +14,9 @@ use tokio::time::timeout;
 
 use super::{End, absolute, failed, file_parser};
 use crate::cli::failure::{Failure, print_message};
-use crate::cli::fs::connection::Connection;
-use crate::cli::fs::link::{Reply, Request};
+use crate::cli::fs::link::{Connection, Reply, Request};
 use crate::cli::supervise::child::{ChildCommand, ChildExit, CommandLine};
+use crate::cli::supervise::protocol::Extent;
 use crate::cli::supervise::signals::Signals;
 
 /// Ends an endless input. The mount has its own limit, which is lower unless it was raised.
@@ -111,18 +111,12 @@ impl WriteCommand {
         output: io::PipeWriter,
         signals: &mut Signals,
     ) -> Result<Option<End>, Failure> {
-        let line = CommandLine {
-            command: &self.command,
-            environment: Vec::new(),
-            death_signal: Signal::SIGKILL,
-        };
-        let mut child = ChildCommand::start_on_mount(&line, Some(output.into()))?;
-        let exit = child.wait(signals, true).await;
-        let exit = exit
-            .map_err(|error| failed(&self.file, format!("cannot wait for the command: {error}")))?;
+        let line = CommandLine::new(&self.command, Extent::Command, Signal::SIGKILL);
+        let line = CommandLine { output: Some(output.into()), is_on_mount: true, ..line };
+        let exit = ChildCommand::start(line)?.wait(signals).await?;
         if exit.code() == 0 {
             // A command that a signal has cut short may exit with 0 too.
-            return Ok(child.termination_signal().map(End::Signal));
+            return Ok(exit.signal.map(End::Signal));
         }
         Ok(Some(End::Like(exit)))
     }

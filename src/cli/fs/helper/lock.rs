@@ -5,15 +5,14 @@
 //! event. `fsync` would not do: the kernel serializes it, it asks no server about a removed file,
 //! and it commits what the job has half written.
 //!
-//! `znode locks --break` and a stop of the mount free the lock at once. The read alone detects that,
-//! every [`CHECK_INTERVAL`], and a caller that had to wait gives it [`HANDOVER_DELAY`].
+//! The read alone, every [`CHECK_INTERVAL`], detects `znode locks --break` and a stop of the mount.
+//! All results go to the job's keeper, so that they arrive while `znode` is stopped or dying.
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::RecvTimeoutError::Timeout;
 use std::sync::{OnceLock, mpsc};
 use std::thread::{sleep, spawn};
@@ -21,31 +20,34 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::{AccessFlags, Pid, access};
+use nix::unistd::{AccessFlags, access};
 use rustix::fs::FlockOperation;
+use rustix::net::RecvFlags;
+use znodefs::program::handover::{CHECK_INTERVAL, CHECK_OFFSET};
 use znodefs::recipe::boot_time;
+use znodefs::recipe::lease::Lease;
 
 use super::place::{Directory, MountEntry, Status};
-use super::{Context, Error, Result, reply, sharers};
-use crate::cli::fs::keys;
-use crate::cli::fs::link::{self, Confirmation, LockRequest, Reply};
-use crate::cli::supervise::process_tree;
+use super::{Context, Error, Result, reply};
+use crate::cli::fs::keys::{Keys, NoList};
+use crate::cli::fs::link::{LockRequest, Reply};
+use crate::cli::supervise::channel;
+use crate::cli::supervise::protocol::Notice;
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-const HANDOVER_DELAY: Duration = Duration::from_millis(500);
-/// The pause after a call that has failed, and between attempts to kill a job.
+/// The pause after a call that has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// As for `znode lock`, this leaves half the session timeout for each answer.
 const RENEWALS_PER_TIMEOUT: u32 = 6;
 /// How often the lock may be lost before the job starts. For a fenced caller that never ends.
 const LOSSES_MAX: usize = 10;
-const PAST_THE_END: u64 = 1 << 40;
 
-/// The lock, once the first process has its file.
+const BROKEN: &str = "it was broken, or the session has ended";
+const MOUNT_ENDED: &str = "the mount is stopping or has ended";
+
+/// The lock, once it is granted.
 static HELD: OnceLock<Lock> = OnceLock::new();
-/// Set when the first process reports that no process of the job is left.
-static IS_RELEASED: AtomicBool = AtomicBool::new(false);
+/// The socket to the job's keeper.
+static KEEPER: OnceLock<OwnedFd> = OnceLock::new();
 
 struct Lock {
     /// Read-only, since the close of a writable descriptor waits for the mount.
@@ -57,18 +59,41 @@ struct Lock {
     key: Option<String>,
 }
 
+/// The leader has answered a request of the session that holds the lock.
+#[derive(Clone, Copy)]
+struct Confirmation {
+    /// A time before the request was sent, on the clock of `boot_time`.
+    asked_at: Duration,
+    session_timeout: Duration,
+}
+
+impl Confirmation {
+    fn notice(self) -> Notice {
+        Notice::Confirmed(Lease::new(self.asked_at, self.session_timeout).into())
+    }
+}
+
 enum Attempt {
     Confirmed(Confirmation),
     /// No job starts.
     Over(Reply),
 }
 
-/// Takes the lock, passes it to the first process, and returns when it is lost.
-pub fn hold(request: LockRequest) -> Result<Reply> {
+impl From<NoList> for Error {
+    fn from(error: NoList) -> Error {
+        Error::Refused(error.to_string())
+    }
+}
+
+/// Takes the lock, tells the keeper how long it holds, and returns when it is lost.
+pub fn hold(request: &LockRequest, keeper: OwnedFd) -> Result<Reply> {
+    let keeper = KEEPER.get_or_init(|| keeper);
     let mut losses = 0;
     let (lock, confirmation) = loop {
         let lock = Lock::open(Path::new(&request.path), request.key.clone())?;
-        match lock.acquire(&request, losses > 0) {
+        // The keeper starts meanwhile, so that the job can follow the grant at once.
+        channel::send(io::stdin(), &Reply::Opened, Some(lock.file.as_fd()));
+        match lock.acquire(request) {
             Ok(Attempt::Confirmed(confirmation)) => break (lock, confirmation),
             Ok(Attempt::Over(reply)) => return Ok(reply),
             Err(error) if error.is(Errno::ESTALE) && losses < LOSSES_MAX => losses += 1,
@@ -77,14 +102,22 @@ pub fn hold(request: LockRequest) -> Result<Reply> {
     };
 
     let lock = HELD.get_or_init(|| lock);
-    let locked = Reply::Locked(confirmation);
-    link::send(io::stdin().as_fd(), &locked, Some(lock.file.as_fd())).to("pass the lock on")?;
+    channel::send(keeper, &confirmation.notice(), None);
+    reply(&Reply::Locked { session_timeout: confirmation.session_timeout });
     // In a thread of its own, since it waits for the servers.
-    spawn(move || lock.renew(confirmation));
+    spawn(move || lock.renew(confirmation, keeper));
     loop {
         sleep(CHECK_INTERVAL);
-        if let Some(reason) = lock.loss() {
-            return Ok(Reply::Lost(reason.into()));
+        match lock.check() {
+            Err(error) if error.is(Errno::ESTALE) => {
+                channel::send(keeper, &Notice::Lost(BROKEN.into()), None);
+                return Ok(Reply::Lost(BROKEN.into()));
+            }
+            // A mount that stops waits for the job, and the session of a dead one has yet to expire.
+            Err(error) if error.is_of_dead_mount() => {
+                channel::send(keeper, &Notice::Ending(MOUNT_ENDED.into()), None);
+            }
+            _ => {}
         }
     }
 }
@@ -93,7 +126,7 @@ pub fn hold(request: LockRequest) -> Result<Reply> {
 pub fn record() -> Result<Reply> {
     let Some(lock) = HELD.get() else { return Ok(Reply::Done) };
     // The mount refuses the write if the lock is lost.
-    let recorded = lock.key.as_ref().map(|key| lock.record(key).to("record the key"));
+    let recorded = lock.key.as_ref().map(|key| lock.record(key));
     if !matches!(recorded, Some(Ok(())))
         && let Some(reason) = lock.loss()
     {
@@ -104,27 +137,14 @@ pub fn record() -> Result<Reply> {
 
 /// Unlike a close, this returns only when others can get the lock.
 pub fn release() -> Result<()> {
-    IS_RELEASED.store(true, Ordering::Relaxed);
     HELD.get().map_or(Ok(()), |lock| lock.file.unlock().to("release the lock"))
 }
 
-/// Kills what is left of the job if `parent`, the first process, has died. The kernel has killed the
-/// job's process group, but nothing would stop the other processes in an outage.
-pub fn end_job(parent: Pid) {
-    let Some(lock) = HELD.get() else { return };
-    while !IS_RELEASED.load(Ordering::Relaxed) {
-        let mut holders = sharers::of(&lock.file);
-        holders.retain(|process| *process != parent);
-        if holders.is_empty() {
-            return;
-        }
-        // Their children may have closed the descriptor, as those of Python do.
-        let mut left = process_tree::with_descendants(&holders);
-        left.retain(|process| kill(*process, Signal::SIGKILL).is_ok());
-        if !holders.iter().any(|process| left.contains(process)) {
-            return;
-        }
-        sleep(RETRY_PAUSE);
+/// Returns when the keeper has exited. If `znode` has died, the keeper needs the notices until it has
+/// ended the job.
+pub fn wait_for_keeper() {
+    if let Some(keeper) = KEEPER.get() {
+        let _ = channel::receive::<()>(keeper, RecvFlags::empty());
     }
 }
 
@@ -146,37 +166,43 @@ impl Lock {
         Ok(Lock { file, _directory: directory, path, status, key })
     }
 
-    fn acquire(&self, request: &LockRequest, mut has_waited: bool) -> Result<Attempt> {
-        let (at_once, operation) = if request.is_shared {
-            (FlockOperation::NonBlockingLockShared, FlockOperation::LockShared)
-        } else {
-            (FlockOperation::NonBlockingLockExclusive, FlockOperation::LockExclusive)
-        };
-        if let Err(errno) = self.flock(at_once) {
-            let may_wait = request.deadline.is_none_or(|deadline| boot_time() < deadline);
-            match errno {
-                Errno::EWOULDBLOCK | Errno::ETIMEDOUT if may_wait => {}
-                Errno::EWOULDBLOCK => return Ok(Attempt::Over(Reply::Conflict)),
-                _ => return Err(errno).to("lock"),
-            }
-            self.wait(operation, request.deadline)?;
-            has_waited = true;
+    fn acquire(&self, request: &LockRequest) -> Result<Attempt> {
+        if !self.take(request)? {
+            return Ok(Attempt::Over(Reply::Conflict));
         }
-
         if let Some(key) = &self.key {
             // Opened anew, since another file may have taken the name during the wait.
-            if keys::contains(&std::fs::read(&self.path).to("read the keys")?, key) {
+            let content = std::fs::read(&self.path).to("read the keys")?;
+            if request.is_program && !content.is_empty() {
+                return Err(NoList.into());
+            }
+            if Keys::read(&content)?.contains(key) {
                 // The close releases it too.
                 let _ = self.file.unlock();
                 return Ok(Attempt::Over(Reply::Done));
             }
             access(&self.path, AccessFlags::W_OK).to("record a key")?;
         }
-
-        if has_waited {
-            sleep(HANDOVER_DELAY);
-        }
         self.confirm().map(Attempt::Confirmed)
+    }
+
+    /// Returns false if another process holds the lock, and the deadline has passed.
+    fn take(&self, request: &LockRequest) -> Result<bool> {
+        let (at_once, operation) = if request.is_shared {
+            (FlockOperation::NonBlockingLockShared, FlockOperation::LockShared)
+        } else {
+            (FlockOperation::NonBlockingLockExclusive, FlockOperation::LockExclusive)
+        };
+        // A free lock must be granted however near the deadline is.
+        if let Some(deadline) = request.deadline {
+            match self.flock(at_once) {
+                Ok(()) => return Ok(true),
+                Err(Errno::EWOULDBLOCK | Errno::ETIMEDOUT) if boot_time() < deadline => {}
+                Err(Errno::EWOULDBLOCK) => return Ok(false),
+                Err(errno) => return Err(errno).to("lock"),
+            }
+        }
+        self.wait(operation, request.deadline).map(|()| true)
     }
 
     fn flock(&self, operation: FlockOperation) -> nix::Result<()> {
@@ -206,16 +232,14 @@ impl Lock {
     }
 
     fn check(&self) -> Result<()> {
-        self.file.read_at(&mut [0], PAST_THE_END).map(drop).to("confirm the lock")
+        self.file.read_at(&mut [0], CHECK_OFFSET).map(drop).to("confirm the lock")
     }
 
     /// Returns the reason if the lock is lost for certain.
     fn loss(&self) -> Option<&'static str> {
         match self.check() {
-            Err(error) if error.is(Errno::ESTALE) => {
-                Some("it was broken, or the session has ended")
-            }
-            Err(error) if error.is_of_dead_mount() => Some("the mount has ended"),
+            Err(error) if error.is(Errno::ESTALE) => Some(BROKEN),
+            Err(error) if error.is_of_dead_mount() => Some(MOUNT_ENDED),
             _ => None,
         }
     }
@@ -228,33 +252,34 @@ impl Lock {
         Ok(Confirmation { asked_at, session_timeout: self.status.session_timeout()? })
     }
 
-    /// Never returns. If no confirmation arrives, the first process ends the job.
-    fn renew(&self, mut last: Confirmation) {
+    /// Never returns. If no confirmation arrives, the keeper ends the job.
+    fn renew(&self, mut last: Confirmation, keeper: &OwnedFd) {
         loop {
             let due = last.asked_at + last.session_timeout / RENEWALS_PER_TIMEOUT;
             sleep(due.saturating_sub(boot_time()).max(RETRY_PAUSE));
             if let Ok(confirmation) = self.confirm() {
-                reply(&Reply::Confirmed(confirmation));
+                channel::send(keeper, &confirmation.notice(), None);
                 last = confirmation;
             }
         }
     }
 
     /// Rewrites the file in place. With `O_TRUNC`, a kill could commit an empty file.
-    fn record(&self, key: &str) -> io::Result<()> {
+    fn record(&self, key: &str) -> Result<()> {
+        const ACTION: &str = "record the key";
         let mut options = File::options();
         options.read(true).write(true).create(true).custom_flags(libc::O_NOFOLLOW);
-        let mut file = options.open(&self.path)?;
+        let mut file = options.open(&self.path).to(ACTION)?;
         let mut old = Vec::new();
-        file.read_to_end(&mut old)?;
+        file.read_to_end(&mut old).to(ACTION)?;
 
-        let mut new = keys::with(&old, key);
+        let mut new = Keys::read(&old)?.with(key);
         let length = new.len();
         // With `-o sync`, the write is committed before the truncation.
         new.resize(length.max(old.len()), b'\n');
-        file.write_all_at(&new, 0)?;
-        file.set_len(length as u64)?;
-        file.sync_all()
+        file.write_all_at(&new, 0).to(ACTION)?;
+        file.set_len(length as u64).to(ACTION)?;
+        file.sync_all().to(ACTION)
     }
 }
 
