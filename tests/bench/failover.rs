@@ -9,7 +9,7 @@
 //! directly, so its disk cannot be slowed down. `bad_disks` adds a table of other faults.
 
 mod bad_disks;
-mod etcd;
+pub mod etcd;
 mod writers;
 
 use std::path::Path;

@@ -9,6 +9,7 @@ mod fleet;
 mod growth;
 mod handshakes;
 mod history;
+mod locks;
 mod mirror;
 mod mount;
 mod sessions;
@@ -29,6 +30,7 @@ fn main() -> Result<()> {
         "growth" => growth::run(),
         "handshakes" => handshakes::run(),
         "history" => history::run(),
+        "locks" => locks::run(),
         "mirror" => mirror::run(),
         "mount" => mount::run(),
         "sessions" => sessions::run(),
