@@ -397,7 +397,8 @@ impl<T> ClientSession<T> {
     ) -> Result<(), ConnectionFailure> {
         let response = ConnectResponse::decode(&mut Decoder::new(frame))
             .map_err(|error| format!("malformed connect response: {error}"))?;
-        if response.timeout_ms <= 0 && self.doubts_server {
+        let is_confirmed = response.timeout_ms > 0 && response.session_id == self.session_id;
+        if self.doubts_server && !is_confirmed {
             return Err("the server at its last address does not know the session".into());
         }
         if response.is_unrelated_tree() {

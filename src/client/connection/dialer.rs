@@ -6,7 +6,7 @@
 //! A load balancer has one address, and leads each connection to another server. So with few
 //! addresses, an attempt that gets no answer is soon followed by another one to the same address.
 //!
-//! A lookup that hangs outlives its round. While it does, or after the name servers have failed, a
+//! A lookup that hangs outlives its round. While it does, or after it has failed, a
 //! session is resumed at the addresses that the [`Resolver`] remembers.
 
 use std::collections::{HashMap, VecDeque};
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::host_list::HostList;
-use super::resolver::{Answer, LookupFailure, Resolver, SLOW_LOOKUP};
+use super::resolver::{Answer, Resolver, SLOW_LOOKUP};
 use crate::connect_string::format_address;
 use crate::error::ConnectionFailure;
 use crate::tls::{ClientTls, Transport, errors};
@@ -346,9 +346,7 @@ impl Dialer {
                 return None;
             }
             Err(error) => {
-                if error.kind == LookupFailure::Temporary {
-                    self.recall(index, purpose);
-                }
+                self.recall(index, purpose);
                 format!("cannot resolve host name: {error}")
             }
         };

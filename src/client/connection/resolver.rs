@@ -2,41 +2,28 @@
 //! an outage of the name servers.
 //!
 //! Remembered addresses only serve to resume a session. They may belong to another ensemble by now,
-//! so no session is opened there, and a rejection from there ends none.
+//! so no session is opened there, a rejection from there ends none, and credentials wait until the
+//! server has confirmed the session.
+//!
+//! No error erases them: with systemd-resolved, a failure of DNS looks like an unknown name.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType};
 use tokio::sync::watch;
 
 /// After this time without an answer, the remembered addresses of a name are used.
 pub(super) const SLOW_LOOKUP: Duration = Duration::from_millis(500);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LookupFailure {
-    /// `EAI_AGAIN`: the name servers have failed or not answered.
-    Temporary,
-    /// The name does not exist, or has no address.
-    NoSuchName,
-    Other,
-}
-
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{message}")]
-pub(super) struct LookupError {
-    pub kind: LookupFailure,
-    pub message: String,
-}
-
-pub(super) type Answer = Result<Vec<SocketAddr>, LookupError>;
+/// The addresses of a name, or why it has none.
+pub(super) type Answer = Result<Vec<SocketAddr>, String>;
 
 #[derive(Default)]
 struct Name {
-    /// The addresses in the last answer, with port 0.
+    /// The addresses of the last lookup that succeeded, with port 0.
     addresses: Vec<SocketAddr>,
     /// Gets the answer of the last lookup. The channel is open while that runs.
     lookup: Option<watch::Receiver<Option<Answer>>>,
@@ -52,7 +39,7 @@ pub(super) struct Resolver {
 
 impl Default for Resolver {
     fn default() -> Resolver {
-        Resolver::with(getaddrinfo)
+        Resolver::with(query)
     }
 }
 
@@ -77,8 +64,7 @@ impl Resolver {
             let answer =
                 lookup.wait_for(Option::is_some).await.ok().and_then(|answer| answer.clone());
             let Some(answer) = answer else {
-                let message = "cannot start a thread for the lookup".to_string();
-                return Err(LookupError { kind: LookupFailure::Other, message });
+                return Err("cannot start a thread for the lookup".into());
             };
             Ok(with_port(answer?, port))
         }
@@ -99,11 +85,8 @@ impl Resolver {
 
             let mut names = resolver.names();
             let name = names.entry(host).or_default();
-            match &answer {
-                Ok(addresses) => name.addresses.clone_from(addresses),
-                // In Kubernetes, another ensemble may have the addresses by now.
-                Err(error) if error.kind == LookupFailure::NoSuchName => name.addresses.clear(),
-                Err(_) => {}
+            if let Ok(addresses) = &answer {
+                name.addresses.clone_from(addresses);
             }
             sender.send_replace(Some(answer));
             // Under the mutex, so that the next request starts a lookup of its own.
@@ -112,7 +95,7 @@ impl Resolver {
         receiver
     }
 
-    /// Returns the addresses of a name in its last answer.
+    /// Returns the last addresses that a name has had.
     pub(super) fn remembered(&self, host: &str, port: u16) -> Vec<SocketAddr> {
         let addresses = self.names().get(host).map(|name| name.addresses.clone());
         with_port(addresses.unwrap_or_default(), port)
@@ -126,11 +109,7 @@ impl Resolver {
             Err(_) if self.remembered(host, port).is_empty() => lookup.await,
             Err(_) => return self.remembered(host, port),
         };
-        match answer {
-            Ok(addresses) => addresses,
-            Err(error) if error.kind == LookupFailure::Temporary => self.remembered(host, port),
-            Err(_) => Vec::new(),
-        }
+        answer.unwrap_or_else(|_| self.remembered(host, port))
     }
 }
 
@@ -141,17 +120,6 @@ fn with_port(mut addresses: Vec<SocketAddr>, port: u16) -> Vec<SocketAddr> {
     addresses
 }
 
-fn getaddrinfo(host: &str) -> Answer {
-    let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
-    match dns_lookup::getaddrinfo(Some(host), None, Some(hints)) {
-        Ok(entries) => Ok(entries.flatten().map(|entry| entry.sockaddr).collect()),
-        Err(error) => {
-            let kind = match error.kind() {
-                LookupErrorKind::Again => LookupFailure::Temporary,
-                LookupErrorKind::NoName | LookupErrorKind::NoData => LookupFailure::NoSuchName,
-                _ => LookupFailure::Other,
-            };
-            Err(LookupError { kind, message: error.to_string() })
-        }
-    }
+fn query(host: &str) -> Answer {
+    (host, 0).to_socket_addrs().map(Vec::from_iter).map_err(|error| error.to_string())
 }

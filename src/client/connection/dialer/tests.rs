@@ -5,7 +5,6 @@ use std::sync::mpsc;
 
 use tokio::net::TcpListener;
 
-use super::super::resolver::LookupError;
 use super::*;
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -31,7 +30,7 @@ impl Fixture {
         let counter = lookups.clone();
         dialer.resolver = Resolver::with(move |_| {
             counter.fetch_add(1, Ordering::Relaxed);
-            next_answer.lock().unwrap().recv().unwrap_or(failure(LookupFailure::Other))
+            next_answer.lock().unwrap().recv().unwrap_or_else(|_| failure())
         });
         Fixture { dialer, answers, lookups, listener }
     }
@@ -57,8 +56,8 @@ impl Fixture {
     }
 }
 
-fn failure(kind: LookupFailure) -> Answer {
-    Err(LookupError { kind, message: format!("{kind:?}") })
+fn failure() -> Answer {
+    Err("no such name".into())
 }
 
 #[tokio::test]
@@ -66,7 +65,7 @@ async fn a_session_is_resumed_at_the_last_address_after_a_failure_or_during_a_ha
     for fails in [true, false] {
         let mut fixture = Fixture::after_a_connection().await;
         if fails {
-            fixture.answers.send(failure(LookupFailure::Temporary)).unwrap();
+            fixture.answers.send(failure()).unwrap();
         }
         assert!(fixture.connect(Purpose::ResumeSession, LIMIT).await.unwrap().is_remembered);
     }
@@ -75,22 +74,12 @@ async fn a_session_is_resumed_at_the_last_address_after_a_failure_or_during_a_ha
 #[tokio::test]
 async fn no_session_is_opened_at_the_last_address_and_a_hanging_lookup_is_not_repeated() {
     let mut fixture = Fixture::after_a_connection().await;
-    fixture.answers.send(failure(LookupFailure::Temporary)).unwrap();
+    fixture.answers.send(failure()).unwrap();
     assert!(fixture.connect(Purpose::OpenSession, 3 * SLOW_LOOKUP).await.is_none());
     assert!(fixture.lookups.load(Ordering::Relaxed) <= 3);
 
     fixture.answers.send(Ok(vec![fixture.listener.local_addr().unwrap()])).unwrap();
     assert!(!fixture.connect(Purpose::OpenSession, LIMIT).await.unwrap().is_remembered);
-}
-
-#[tokio::test]
-async fn a_name_that_no_longer_exists_is_forgotten() {
-    let mut fixture = Fixture::after_a_connection().await;
-    fixture.answers.send(failure(LookupFailure::NoSuchName)).unwrap();
-    assert!(matches!(fixture.dialer.next(Purpose::OpenSession).await, Dialed::Failed(..)));
-
-    fixture.answers.send(failure(LookupFailure::Temporary)).unwrap();
-    assert!(fixture.connect(Purpose::ResumeSession, 3 * SLOW_LOOKUP).await.is_none());
 }
 
 #[tokio::test]

@@ -143,8 +143,8 @@ impl Host {
 }
 
 #[test]
-fn a_session_moves_to_another_replica_while_the_name_servers_fail_or_hang() {
-    for answer in [Answer::ServerFailure, Answer::Silence] {
+fn a_session_moves_to_another_replica_whatever_the_name_servers_answer() {
+    for answer in [Answer::NoSuchName, Answer::ServerFailure, Answer::Silence] {
         let Some(mut host) = Host::start() else { return };
         host.names.answer([answer; 2]);
         host.replicas[1].mend();
@@ -166,7 +166,7 @@ fn another_ensemble_at_a_last_address_does_not_end_the_session() {
 
     let Some(mut host) = Host::of(server, Some(&stranger)) else { return };
     let session = host.sh("cat @status/session");
-    host.names.answer([Answer::ServerFailure; 2]);
+    host.names.answer([Answer::NoSuchName; 2]);
     host.replicas[1].mend();
     host.replicas[0].cut();
     wait_until("the other ensemble has answered", LIMIT, || host.replicas[1].has_answered());
@@ -184,19 +184,4 @@ fn a_name_that_hangs_does_not_keep_a_mount_from_trying_the_others_again() {
     host.names.wait_for_queries(8);
     host.replicas[1].mend();
     host.assert_lock_is_kept();
-}
-
-#[test]
-fn the_address_of_a_name_that_has_gone_is_not_dialed() {
-    let Some(mut host) = Host::start() else { return };
-    host.names.answer([Answer::NoSuchName; 2]);
-    host.replicas[1].mend();
-    host.replicas[0].cut();
-    host.names.wait_for_queries(12);
-    host.names.answer([Answer::ServerFailure; 2]);
-    host.names.wait_for_queries(16);
-    assert_ne!(host.sh("cat @status/state"), "connected\n");
-
-    host.names.answer([Answer::Loopback; 2]);
-    wait_until("the mount is connected", LIMIT, || host.sh("cat @status/state") == "connected\n");
 }
