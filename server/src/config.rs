@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tracing::{info, warn};
+use znodefs::text_file;
 use znodefs::wire::FRAME_LENGTH_MAX_DEFAULT;
 
 use client_tls::{ClientTlsConfig, PortSecurity};
@@ -308,16 +309,14 @@ impl ServerConfig {
 
     /// Reads a configuration file, the dynamic file that it names, and `myid` if it lists members.
     pub fn load(path: &Path) -> Result<LoadedConfig, ConfigError> {
-        let bytes = std::fs::read(path)
+        let bytes = text_file::read(path)
             .map_err(|source| ConfigError::Unreadable { path: path.into(), source })?;
         let file = path.display().to_string();
         let mut properties = parse(&file, &bytes)?;
         let dynamic = properties.iter().rfind(|property| property.key == "dynamicConfigFile");
         if let Some(Property { place, value, .. }) = dynamic {
-            let bytes = std::fs::read(value).map_err(|source| ConfigError::DynamicUnreadable {
-                place: place.clone(),
-                path: value.into(),
-                source,
+            let bytes = text_file::read(value).map_err(|source| {
+                ConfigError::DynamicUnreadable { place: place.clone(), path: value.into(), source }
             })?;
             properties.extend(parse(value, &bytes)?);
         }
@@ -389,7 +388,7 @@ fn parse(file: &str, bytes: &[u8]) -> Result<Vec<Property>, ConfigError> {
 
 /// Reads `myid`; `None` if the file does not exist.
 fn read_my_id(path: &Path) -> Result<Option<ServerId>, ConfigError> {
-    let bytes = match std::fs::read(path) {
+    let bytes = match text_file::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) => {
@@ -399,8 +398,7 @@ fn read_my_id(path: &Path) -> Result<Option<ServerId>, ConfigError> {
     let text = properties::decode(&bytes);
     // Like ZooKeeper, use the first line only.
     let number = text.lines().next().unwrap_or_default().trim();
-    znodefs::text_file::check(number)
-        .map_err(|error| ConfigError::my_id(path, &error.to_string()))?;
+    text_file::check(number).map_err(|error| ConfigError::my_id(path, &error.to_string()))?;
     number.parse().map(Some).map_err(|error: String| ConfigError::my_id(path, &error))
 }
 

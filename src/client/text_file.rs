@@ -1,7 +1,31 @@
-//! Decodes the files that people write, such as settings, credentials and certificates. No I/O.
+//! Reads and decodes the files that people write, such as settings, credentials and certificates.
 //!
 //! Bytes that do not decode must do no harm in a comment. So [`decode`] accepts everything, and a
 //! parser [checks](check) the parts that it uses.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+/// The limit of such a file in bytes. It may be a device or a pipe that never ends.
+pub const LENGTH_MAX: u64 = 4 << 20;
+/// The limit of a file with an entry for each host or key of an ensemble.
+pub const LIST_LENGTH_MAX: u64 = 256 << 20;
+
+/// Reads a whole file of up to [`LENGTH_MAX`] bytes.
+pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+    read_at_most(File::open(path)?, LENGTH_MAX)
+}
+
+/// Reads to the end, and fails if there are more than `length_max` bytes.
+pub fn read_at_most(input: impl Read, length_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if input.take(length_max + 1).read_to_end(&mut bytes)? as u64 > length_max {
+        let reason = format!("file too large: limit {length_max} bytes");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, reason));
+    }
+    Ok(bytes)
+}
 
 /// The text had bytes that do not decode. The message never quotes it, since it may be a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -211,7 +211,7 @@ fn fingerprint(files: &ClientFiles) -> u64 {
     let mut hasher = DefaultHasher::new();
     let paths = [&files.authorities].into_iter().chain(&files.certificate).chain(&files.key);
     for path in paths.filter(|path| path.is_file()) {
-        std::fs::read(path).ok().hash(&mut hasher);
+        crate::text_file::read(path).ok().hash(&mut hasher);
     }
     hasher.finish()
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
+use znodefs::text_file;
 use znodefs::tls::{Revocations, revocable};
 use znodefs::wire::role::revocation::{Revocable, Revoked, issuer_in};
 
@@ -21,9 +22,10 @@ pub(crate) struct RevokedKeys {
 impl RevokedKeys {
     /// Begins with the entries in a file, if that exists.
     pub(crate) fn load(file: &Path) -> io::Result<RevokedKeys> {
-        let text = match std::fs::read_to_string(file) {
+        let read = |file| text_file::read_at_most(file, text_file::LIST_LENGTH_MAX);
+        let text = match std::fs::File::open(file).and_then(read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            read => read?,
+            read => String::from_utf8(read?).map_err(io::Error::other)?,
         };
         let revoked = RevokedKeys { of_file: text.into(), ..RevokedKeys::default() };
         revoked.replace([].into_iter());

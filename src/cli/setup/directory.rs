@@ -116,7 +116,7 @@ impl Directory {
 
 /// Returns the host list of `znode ensemble init`, if it is in the same directory as `file`.
 pub fn roster_beside(file: &Path) -> Option<Roster> {
-    Roster::parse(&fs::read_to_string(file.with_file_name(ROSTER_FILE)).ok()?).ok()
+    Roster::parse(&files::read(&file.with_file_name(ROSTER_FILE)).ok()??).ok()
 }
 
 /// Returns the unrevoked readers and writers from the host list in the same directory as

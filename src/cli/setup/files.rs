@@ -9,6 +9,7 @@ use nix::unistd::{User, geteuid};
 use rustix::buffer::spare_capacity;
 use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, lgetxattr};
 use rustix::io::Errno;
+use znodefs::text_file;
 
 use crate::cli::failure::Failure;
 
@@ -23,15 +24,17 @@ pub fn cannot(action: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
 /// writing the text back would destroy them.
 pub fn read(path: &Path) -> Result<Option<String>, Failure> {
     let Some(text) = read_lossy(path)? else { return Ok(None) };
-    znodefs::text_file::check_lines(&text, &['#', '!', ';'])
+    text_file::check_lines(&text, &['#', '!', ';'])
         .map_err(|reason| Failure::failed(format!("{}: {reason}", path.display())))?;
     Ok(Some(text))
 }
 
 /// Reads a file that is only compared, or that may have any text around its PEM blocks.
 pub fn read_lossy(path: &Path) -> Result<Option<String>, Failure> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(znodefs::text_file::decode(&bytes))),
+    match File::open(path)
+        .and_then(|file| text_file::read_at_most(file, text_file::LIST_LENGTH_MAX))
+    {
+        Ok(bytes) => Ok(Some(text_file::decode(&bytes))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(cannot("read", path)(error)),
     }

@@ -3,6 +3,8 @@
 
 use std::io::BufRead;
 
+use nix::sys::resource::{Resource, getrlimit};
+use nix::sys::sysinfo::sysinfo;
 use znodefs::client::Client;
 use znodefs::subtree::{Archive, Change, Entry, Existing, Plan, WriteError, Writer};
 use znodefs::{Acl, metadata, path};
@@ -10,6 +12,10 @@ use znodefs::{Acl, metadata, path};
 use super::is_reserved;
 use super::text::{self, SuspectedTypo, lines::LineError};
 use crate::cli::failure::Failure;
+
+/// Estimates of the bytes that a znode and an entry of its ACL take, without their text.
+const ZNODE_MEMORY: usize = 400;
+const ACL_ENTRY_MEMORY: usize = 128;
 
 /// A checked text.
 pub struct Import {
@@ -28,8 +34,19 @@ impl Import {
     ) -> Result<Import, LineError> {
         let mut archive = Archive::new(top);
         let mut typos = Vec::new();
+        let (mut memory, memory_max) = (0, memory_max());
         text::parse(input, length_max, |block, line| {
             let path = path::clean(&format!("{top}{}", block.path));
+            let entries = block.acl.as_ref().map_or(1, Vec::len);
+            memory += ZNODE_MEMORY + path.len() + block.acl_length + entries * ACL_ENTRY_MEMORY;
+            memory += block.typos.len() * (ZNODE_MEMORY + path.len());
+            if memory as u64 > memory_max {
+                return Err(format!(
+                    "text too large: its paths and ACLs need more than {} MiB, half of the memory \
+                     for this process (import its subtrees one at a time)",
+                    memory_max >> 20
+                ));
+            }
             let data = archive.store(block.data.as_deref()).map_err(|error| error.to_string())?;
             typos.extend(block.typos.into_iter().map(|(line, typo)| (path.clone(), line, typo)));
             let resets_acl = keeps_acls && block.acl.is_some();
@@ -84,6 +101,15 @@ impl Import {
         }
         Ok(plan)
     }
+}
+
+/// Returns how many bytes a text may take, so that endless input ends. No fixed number would admit
+/// the export of every tree.
+fn memory_max() -> u64 {
+    let of_machine = sysinfo().map_or(u64::MAX, |info| info.ram_total());
+    let of_process = [Resource::RLIMIT_AS, Resource::RLIMIT_DATA]
+        .map(|resource| getrlimit(resource).map_or(u64::MAX, |(soft, _)| soft));
+    of_process.into_iter().fold(of_machine, u64::min) / 2
 }
 
 /// Fails if a suspected typo in the znode `path` would change the tree for the worse.

@@ -23,14 +23,21 @@ pub const END: &str = "end";
 /// The number of bytes in a line of base64, which has 76 characters then.
 const BASE64_LINE_BYTES: usize = 57;
 
+/// The encoded length of an ACL entry without its scheme and ID.
+const ACL_ENTRY_LENGTH: usize = 12;
+/// The longest request that `znoded` can be set to accept.
+const ACL_LENGTH_MAX: usize = 32 << 20;
+
 /// A znode in a text.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Block {
     /// The path with the top of the subtree as root.
     pub path: String,
     pub data: Option<Vec<u8>>,
     /// `None` in a text without ACLs.
     pub acl: Option<Vec<Acl>>,
+    /// The encoded length of its `acl` lines.
+    pub acl_length: usize,
     /// With the numbers of their lines.
     pub typos: Vec<(usize, SuspectedTypo)>,
 }
@@ -132,7 +139,7 @@ pub fn parse(
             ("znode", _) => parse_path(rest.trim_end()).map(|path| {
                 let blanks = without_blanks(rest.trim_end(), &path).map(SuspectedTypo::Blanks);
                 let typos = Vec::from_iter(blanks.map(|typo| (lines.number(), typo)));
-                let block = Block { path, data: None, acl: has_acls.then(Vec::new), typos };
+                let block = Block { path, acl: has_acls.then(Vec::new), typos, ..Block::default() };
                 current = Some((block, lines.number()));
             }),
             (_, Some((block, _))) => add_to_block(block, keyword, rest, lines.number(), length_max),
@@ -184,6 +191,10 @@ fn add_to_block(
             }
             if entry.check_hash().is_err() {
                 block.typos.push((line, SuspectedTypo::Hash(entry.clone())));
+            }
+            block.acl_length += ACL_ENTRY_LENGTH + entry.scheme.len() + entry.id.len();
+            if block.acl_length > ACL_LENGTH_MAX {
+                return Err(format!("ACL too large: limit {ACL_LENGTH_MAX} bytes"));
             }
             block.acl.as_mut().ok_or("ACL in a text whose first line excludes them")?.push(entry);
             return Ok(());

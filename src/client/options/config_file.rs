@@ -42,11 +42,7 @@ impl ConfigFile {
     pub fn read(path: &Path) -> Result<ConfigFile, String> {
         let shown = path.display();
         let failed = |error| format!("cannot read {shown}: {error}");
-        let mut bytes = Vec::new();
-        let file = File::open(path).map_err(failed)?;
-        if file.take(LENGTH_MAX).read_to_end(&mut bytes).map_err(failed)? as u64 == LENGTH_MAX {
-            return Err(failed(io::ErrorKind::FileTooLarge.into()));
-        }
+        let bytes = text_file::read(path).map_err(failed)?;
         // A link to the file does not move the files beside it.
         let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
         ConfigFile::parse(&text_file::decode(&bytes), real.parent().unwrap_or(&real))

@@ -126,14 +126,8 @@ impl Credential {
 /// # Errors
 /// Fails if other users have access to the file; the error does not name it.
 pub fn read_private(path: &Path) -> Result<String, String> {
-    let failed = |error: std::io::Error| error.to_string();
-    let file = open_private(path)?;
-    let mut bytes = Vec::new();
-    let length = file.take(FILE_LENGTH_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
-    if length as u64 > FILE_LENGTH_MAX {
-        return Err(format!("file too large: limit {FILE_LENGTH_MAX} bytes"));
-    }
-    Ok(text_file::decode(&bytes))
+    let bytes = text_file::read_at_most(open_private(path)?, FILE_LENGTH_MAX);
+    Ok(text_file::decode(&bytes.map_err(|error| error.to_string())?))
 }
 
 /// Opens a file to read it.

@@ -108,8 +108,8 @@ impl StoreFile {
     /// Reads the file. Its contents determine the format, because keytool writes PKCS12 even to
     /// `*.jks`.
     fn read(&self) -> Result<Store, String> {
-        let bytes =
-            std::fs::read(&self.path).map_err(|error| format!("cannot read the file: {error}"))?;
+        let bytes = text_file::read(&self.path)
+            .map_err(|error| format!("cannot read the file: {error}"))?;
         let text = text_file::decode(&bytes);
         match bytes.first() {
             _ if bytes.starts_with(&jks::MAGIC) => Ok(Store::Jks(bytes)),
@@ -140,7 +140,8 @@ impl StoreFile {
                     let setting = self.setting("passwordPath");
                     format!("cannot read {setting} {}: {error}", path.display())
                 };
-                let text = text_file::decode(&std::fs::read(path).map_err(|error| failed(&error))?);
+                let text =
+                    text_file::decode(&text_file::read(path).map_err(|error| failed(&error))?);
                 let password = text.lines().next().unwrap_or_default();
                 text_file::check(password).map_err(|error| failed(&error))?;
                 Ok(password.to_string())

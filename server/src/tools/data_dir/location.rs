@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use znodefs::text_file;
+
 use super::holder::holder;
 use crate::config::ServerConfig;
 use crate::persistence::directories::{apache_data, is_same};
@@ -156,7 +158,7 @@ impl Location {
 
 /// Returns the first line of the file `myid`, which is the one that servers read.
 pub(crate) fn my_id_in(data_dir: &Path) -> Option<String> {
-    let text = std::fs::read_to_string(data_dir.join("myid")).ok()?;
+    let text = text_file::decode(&text_file::read(data_dir.join("myid")).ok()?);
     Some(text.lines().next().unwrap_or_default().trim().to_owned())
 }
 

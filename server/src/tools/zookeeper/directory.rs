@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::SystemTime;
 
-use znodefs::{Epoch, Zxid};
+use znodefs::{Epoch, Zxid, text_file};
 
 use super::snapshot;
 use super::stream::RecordStream;
@@ -194,7 +194,7 @@ fn number<T: FromStr>(path: &Path) -> Result<Option<T>, ToolError> {
     let invalid = |reason: String| {
         ToolError::DataDirectory(format!("cannot read {}: {reason}", path.display()))
     };
-    match fs::read_to_string(path) {
+    match text_file::read(path).map(|bytes| text_file::decode(&bytes)) {
         Ok(text) => text.trim().parse().map(Some).map_err(|_| {
             invalid(format!("expected a number, found '{}'", text.trim().escape_debug()))
         }),

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use znodefs::client::{Client, Delivery, Error, Operations, PORT_DEFAULT, answer};
 use znodefs::path::CONFIG_PATH;
+use znodefs::text_file;
 use znodefs::tls::ClientTls;
 use znodefs::wire::membership::{Member, MemberRole, member_lines, parse_line};
 use znodefs::{ErrorCode, Zxid};
@@ -296,10 +297,11 @@ fn config_text(data: Option<Bytes>) -> String {
 
 fn read_members(file: &std::path::Path) -> Result<String, Failure> {
     let text = if file.as_os_str() == "-" {
-        std::io::read_to_string(std::io::stdin())
+        text_file::read_at_most(std::io::stdin(), text_file::LENGTH_MAX)
     } else {
-        std::fs::read_to_string(file)
+        text_file::read(file)
     };
+    let text = text.and_then(|bytes| String::from_utf8(bytes).map_err(std::io::Error::other));
     let text =
         text.map_err(|error| Failure::failed(format!("cannot read {}: {error}", file.display())))?;
     if !text.lines().any(|line| line.trim_start().starts_with("server.")) {
