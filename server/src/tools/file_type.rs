@@ -1,20 +1,20 @@
 //! Recognizes the files that users give to the wrong command, and names the right one.
 
+pub(super) mod gzip;
+
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, BufReader, Read};
 use std::path::Path;
 
-use flate2::read::MultiGzDecoder;
-
 use super::report::shell_word;
+use gzip::Gunzip;
 
-pub(super) const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 pub(super) const SNAPPY_MAGIC: &[u8] = b"\x82SNAPPY";
 const BACKUP_MAGIC: &[u8] = b"ZNODSNAP";
 
 /// The magic number of tar is at this offset.
 const TAR_OFFSET: usize = 257;
-const HEAD_LENGTH: u64 = 512;
+pub(super) const HEAD_LENGTH: u64 = 512;
 
 /// What a file contains, judged by its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,14 +39,17 @@ impl FileType {
     pub(super) fn of(path: &Path) -> io::Result<FileType> {
         let mut head = Vec::new();
         File::open(path)?.take(HEAD_LENGTH).read_to_end(&mut head)?;
-        if head.starts_with(&GZIP_MAGIC) {
+        if head.starts_with(&gzip::MAGIC) {
             head.clear();
-            MultiGzDecoder::new(File::open(path)?).take(HEAD_LENGTH).read_to_end(&mut head)?;
+            Gunzip::new(BufReader::new(File::open(path)?))
+                .take(HEAD_LENGTH)
+                .read_to_end(&mut head)?;
         }
         Ok(FileType::of_head(&head))
     }
 
-    fn of_head(head: &[u8]) -> FileType {
+    /// Returns the type of a file that begins with these [`HEAD_LENGTH`] bytes.
+    pub(super) fn of_head(head: &[u8]) -> FileType {
         let magics: [(&[u8], FileType); 10] = [
             (BACKUP_MAGIC, FileType::Backup),
             (b"ZNODELOG", FileType::Log),

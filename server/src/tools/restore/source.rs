@@ -1,17 +1,17 @@
 //! Reads the backup to restore from a file or a pipe, with or without gzip.
 
 use std::fs::File;
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, BufReader, IsTerminal, Read, Write};
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::{Path, PathBuf};
 
-use flate2::read::MultiGzDecoder;
 use znodefs_core::tree::DataTree;
 
 use crate::persistence::{EnsembleId, SnapshotInfo};
 use crate::tools::backup::{ensemble_of, load};
 use crate::tools::error::ToolError;
-use crate::tools::file_type::{FileType, GZIP_MAGIC};
+use crate::tools::file_type::gzip::{self, Gunzip};
+use crate::tools::file_type::{FileType, HEAD_LENGTH};
 
 /// The contents of a backup.
 pub(super) struct LoadedBackup {
@@ -66,22 +66,31 @@ fn plain_copy(name: &Path) -> Result<Option<File>, ToolError> {
     }
 
     let mut head = Vec::new();
-    file.by_ref().take(GZIP_MAGIC.len() as u64).read_to_end(&mut head).map_err(failed)?;
-    let is_compressed = head == GZIP_MAGIC;
+    (&mut file).take(gzip::MAGIC.len() as u64).read_to_end(&mut head).map_err(failed)?;
+    let is_compressed = head == gzip::MAGIC;
     if metadata.is_file() && !is_standard_input && !is_compressed {
         return Ok(None);
     }
 
-    let mut contents = head.as_slice().chain(file);
-    let copied = tempfile::tempfile().and_then(|mut copy| {
-        if is_compressed {
-            io::copy(&mut MultiGzDecoder::new(contents), &mut copy)?;
-        } else {
-            io::copy(&mut contents, &mut copy)?;
-        }
-        Ok(Some(copy))
-    });
-    copied.map_err(|error| cannot_copy(name, &error))
+    let contents = head.as_slice().chain(file);
+    let copied = if is_compressed {
+        copy_backup(Gunzip::new(BufReader::new(contents)))
+    } else {
+        copy_backup(contents)
+    };
+    copied.map(Some).map_err(|error| cannot_copy(name, &error))
+}
+
+/// Of anything but a backup, which may never end, copies only enough to say what it is.
+fn copy_backup(mut contents: impl Read) -> io::Result<File> {
+    let mut head = Vec::new();
+    contents.by_ref().take(HEAD_LENGTH).read_to_end(&mut head)?;
+    let mut copy = tempfile::tempfile()?;
+    copy.write_all(&head)?;
+    if FileType::of_head(&head) == FileType::Backup {
+        io::copy(&mut contents, &mut copy)?;
+    }
+    Ok(copy)
 }
 
 fn cannot_read(name: &Path, error: &io::Error) -> ToolError {

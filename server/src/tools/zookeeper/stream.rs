@@ -11,7 +11,8 @@ use znodefs::wire::{Decoder, WireError};
 use znodefs_core::codec::RECORD_LENGTH_MAX;
 
 use super::snappy::SnappyReader;
-use crate::tools::file_type::{GZIP_MAGIC, SNAPPY_MAGIC};
+use crate::tools::file_type::SNAPPY_MAGIC;
+use crate::tools::file_type::gzip::{self, Gunzip};
 use crate::tools::report::progress::Progress;
 
 /// Bytes read at once.
@@ -32,9 +33,8 @@ fn decompress(path: &Path, file: impl Read + 'static) -> Box<dyn Read> {
     // The next read reports an error again.
     let head = file.fill_buf().unwrap_or_default();
     let extension = path.extension().unwrap_or_default();
-    if extension == "gz" || head.starts_with(&GZIP_MAGIC) {
-        // Java accepts several members.
-        Box::new(flate2::read::MultiGzDecoder::new(file))
+    if extension == "gz" || head.starts_with(&gzip::MAGIC) {
+        Box::new(Gunzip::new(file))
     } else if extension == "snappy" || head.starts_with(SNAPPY_MAGIC) {
         Box::new(SnappyReader::new(file))
     } else {

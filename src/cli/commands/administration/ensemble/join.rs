@@ -207,13 +207,12 @@ impl JoinCommand {
         }
     }
 
-    /// Copies the backup of `--restore -` into a file that only this user can read.
+    /// Copies the backup of `--restore -` into a temporary file.
     fn read_piped_backup(&self) -> Result<Option<NamedTempFile>, Failure> {
         if self.restore.as_deref() != Some(Path::new("-")) {
             return Ok(None);
         }
-        let copied = NamedTempFile::new()
-            .and_then(|mut file| io::copy(&mut io::stdin().lock(), &mut file).map(|_| Some(file)));
+        let copied = restore::copy_backup(io::stdin().lock()).map(Some);
         copied.map_err(|error| {
             Failure::failed(format!(
                 "cannot copy the backup to a temporary file: {error} (set TMPDIR)"

@@ -1,13 +1,33 @@
 //! `join --restore`: lets `znoded restore` write the replica's data.
 
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use openssl::sha::sha256;
+use tempfile::NamedTempFile;
 use znodefs::program::dry_run;
 
 use crate::cli::failure::Failure;
 use crate::cli::setup::bundle::Bundle;
+
+/// The first bytes of a backup, and of a file that gzip has compressed.
+const MAGICS: [&[u8]; 2] = [b"ZNODSNAP", b"\x1f\x8b"];
+/// Enough for `znoded restore` to say what a file is.
+const HEAD_LENGTH: u64 = 512;
+
+/// Copies a backup into a file that only this user can read. Of other input, which may never end,
+/// copies only the beginning.
+pub(super) fn copy_backup(mut input: impl Read) -> io::Result<NamedTempFile> {
+    let mut head = Vec::new();
+    input.by_ref().take(HEAD_LENGTH).read_to_end(&mut head)?;
+    let mut file = NamedTempFile::new()?;
+    file.write_all(&head)?;
+    if MAGICS.iter().any(|magic| head.starts_with(magic)) {
+        io::copy(&mut input, &mut file)?;
+    }
+    Ok(file)
+}
 
 /// A backup that can become this replica's data.
 pub(super) struct Restore {
