@@ -19,6 +19,11 @@ const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// Maximum unsent bytes for the learner when reading the next part.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
 
+/// A snapshot replaces a log that is this many times larger, and has at least these bytes. The log
+/// is preferred, since the learner then needs no second tree, and keeps its history.
+const SNAPSHOT_FACTOR: u64 = 4;
+const SNAPSHOT_SAVING_MIN: u64 = 32 << 20;
+
 /// A request to read a part of the log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogRequest {
@@ -30,6 +35,8 @@ pub(super) struct LogRequest {
     pub from: Zxid,
     /// The last transaction to read.
     pub through: Zxid,
+    /// Whether a snapshot cannot take the place of these transactions.
+    pub is_required: bool,
 }
 
 /// A pending read of the log for a learner. The reply is an event.
@@ -52,8 +59,24 @@ impl LogReading {
 
     /// Reads immediately.
     pub fn read(self) {
-        let found = read(&self.reader, self.request.from, self.request.through);
+        let found = if self.prefers_snapshot() {
+            LogRead::Unavailable
+        } else {
+            read(&self.reader, self.request.from, self.request.through)
+        };
         answer(&self.shared, self.request, found);
+    }
+
+    fn prefers_snapshot(&self) -> bool {
+        let LogRequest { from, is_required, .. } = self.request;
+        if is_required {
+            return false;
+        }
+        let tree = self.shared.database.tree.read().stored_size();
+        let length_max = tree.saturating_mul(SNAPSHOT_FACTOR).max(SNAPSHOT_SAVING_MIN);
+        // A learner with transactions that this log lacks must get TRUNC, which it can refuse.
+        self.reader.length_after(from).is_ok_and(|length| length > length_max)
+            && self.reader.floor(from).is_ok_and(|floor| floor == from)
     }
 }
 

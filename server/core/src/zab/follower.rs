@@ -156,6 +156,10 @@ impl Follower {
 
     /// Continues if the ticket of the current phase is durable.
     pub(super) fn on_durable(&mut self, state: &mut ZabState) -> Next {
+        if !self.is_active() {
+            // Nothing is delivered before UPTODATE, however long the history is.
+            state.trim_window(state.window.last());
+        }
         // The leader waits for this disk too.
         if !matches!(self.phase, FollowerPhase::Synced | FollowerPhase::Broadcast) {
             self.extend_deadline(state);

@@ -304,11 +304,17 @@ impl ZabState {
             }
             self.delivered = through;
         }
-        let ZabSettings { window_entries, window_bytes, .. } = self.settings;
-        self.window.trim(self.delivered.min(durable), window_entries, window_bytes);
+        self.trim_window(self.delivered);
         while let Some((_, token)) = self.syncs.pop_front_if(|(zxid, _)| *zxid <= self.delivered) {
             self.effects.push(Effect::SyncDone { token });
         }
+    }
+
+    /// Drops durable entries up to `through` from memory, as far as the window exceeds its limits.
+    /// Those that are not delivered yet are read from the log then, as after a restart.
+    pub(super) fn trim_window(&mut self, through: Zxid) {
+        let ZabSettings { window_entries, window_bytes, .. } = self.settings;
+        self.window.trim(through.min(self.disk.facts().zxid()), window_entries, window_bytes);
     }
 
     /// Completes a local sync once `zxid` is delivered.

@@ -5,7 +5,7 @@
 //! accepts all of it, makes f.a = e' and acknowledges; once a quorum has
 //! acknowledged, the leader commits it (COMMIT-LD, here UPTODATE). Instead of the whole history,
 //! the leader sends only the missing entries (DIFF), if necessary after a truncation (TRUNC), or a
-//! snapshot if its log does not reach back far enough (SNAP).
+//! snapshot if that is much smaller, or its log does not reach back far enough (SNAP).
 //!
 //! The learner is registered for new proposals in the same step in which the last history is sent,
 //! so it misses none, and UPTODATE contains the latest commit.

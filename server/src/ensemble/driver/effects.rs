@@ -54,7 +54,13 @@ impl Driver {
                 self.disk.persist_epoch(ticket, EpochKind::Current, epoch);
             }
             Effect::ReadLog { read, connection, from, through, required } => {
-                self.read_log(LogRequest { read, connection, from, through }, required);
+                self.read_log(LogRequest {
+                    read,
+                    connection,
+                    from,
+                    through,
+                    is_required: required,
+                });
             }
             Effect::Deliver(entries) => {
                 self.end_read_only_mode();
@@ -121,8 +127,8 @@ impl Driver {
         Ok(())
     }
 
-    fn read_log(&mut self, request: LogRequest, is_required: bool) {
-        if request.from == Zxid::ZERO && !is_required {
+    fn read_log(&mut self, request: LogRequest) {
+        if request.from == Zxid::ZERO && !request.is_required {
             // An empty learner catches up faster from a snapshot.
             let event = MemberEvent::LogRead(request.read, LogRead::Unavailable);
             self.shared.mailbox.push(CoreEvent::Member(event));

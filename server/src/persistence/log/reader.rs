@@ -75,6 +75,20 @@ impl LogReader {
         }
     }
 
+    /// Returns the bytes that the transactions after `zxid` take, without the first of them.
+    pub(crate) fn length_after(&self, zxid: Zxid) -> Result<u64, LogError> {
+        let mut cursor = self.read_after(zxid)?;
+        if cursor.next_record()?.is_none() {
+            return Ok(0);
+        }
+        let LogCursor { view, position, reader, .. } = cursor;
+        let mut length = view.end;
+        for segment in &view.segments[position..view.segments.len() - 1] {
+            length += self.disk.length(&segment.name)?;
+        }
+        Ok(length.saturating_sub(reader.map_or(0, |reader| reader.offset())))
+    }
+
     /// Whether the log has no files.
     pub fn has_no_segments(&self) -> bool {
         self.index.with(|view| view.segments.is_empty())
