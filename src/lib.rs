@@ -25,6 +25,8 @@ pub mod own_access;
 #[doc(hidden)]
 pub mod program;
 #[doc(hidden)]
+pub mod properties;
+#[doc(hidden)]
 pub mod subtree;
 #[doc(hidden)]
 pub mod timestamp;

@@ -1,14 +1,13 @@
 //! Configuration of a replica: values, defaults and errors. Reads the configuration file and
 //! `myid`, and opens nothing else.
 //!
-//! `properties` parses the syntax, `keys` lists and interprets the keys, and
+//! `znodefs::properties` parses the syntax, `keys` lists and interprets the keys, and
 //! `znodefs::wire::membership` parses the members of an ensemble.
 
 pub(crate) mod audit;
 pub(crate) mod client_tls;
 pub mod keys;
 pub(crate) mod limits;
-pub mod properties;
 pub(crate) mod sasl;
 pub(crate) mod tls;
 mod tls_protocols;
@@ -20,11 +19,11 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tracing::{info, warn};
+use znodefs::properties::{self, FileLine, Property, SyntaxError};
 use znodefs::text_file;
 use znodefs::wire::FRAME_LENGTH_MAX_DEFAULT;
 
 use client_tls::{ClientTlsConfig, PortSecurity};
-use properties::{FileLine, Property, SyntaxError};
 use tls::QuorumTlsConfig;
 use znodefs::wire::membership::{HostPort, Member};
 use znodefs_core::authentication::AuthenticationSettings;

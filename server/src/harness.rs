@@ -53,7 +53,9 @@ pub mod frame {
 
 /// Reading configurations.
 pub mod config {
-    pub use crate::config::{keys, properties};
+    pub use znodefs::properties;
+
+    pub use crate::config::keys;
 }
 
 /// Reading the users of SASL.

@@ -16,10 +16,11 @@ pub(super) mod values;
 use std::collections::HashMap;
 use std::time::Duration;
 
+use znodefs::properties::{FileLine, Property};
+
 use draft::ConfigDraft;
 use unsupported::UNSUPPORTED;
 
-use super::properties::{FileLine, Property};
 use super::{ConfigError, LoadedConfig};
 
 /// A key of the configuration file.

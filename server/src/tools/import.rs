@@ -11,9 +11,9 @@ use znodefs::Epoch;
 use znodefs_core::session_id::ImportedSessions;
 use znodefs_core::tree::DataTree;
 
-use super::zookeeper::digest;
 use super::zookeeper::directory::ServerFiles;
 use super::zookeeper::state::{self, RebuiltState};
+use super::zookeeper::{digest, process};
 use crate::persistence::{EnsembleId, ReplicaIdentity};
 use crate::tools::data_dir::location::Location;
 use crate::tools::data_dir::state::{NewDirectory, install, write_my_id};
@@ -125,7 +125,7 @@ fn find_files(arguments: &ImportArguments) -> Result<ServerFiles, ToolError> {
 }
 
 fn refuse_used(files: &ServerFiles) -> Result<(), ToolError> {
-    match files.user() {
+    match process::user_of(files) {
         None => Ok(()),
         Some(process) => Err(ToolError::DataDirectory(format!(
             "{} is in use by ZooKeeper, process {process}: stop the process first",

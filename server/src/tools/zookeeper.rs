@@ -2,12 +2,14 @@
 //! `inspect`. Never changes an existing file of ZooKeeper.
 //!
 //! `snapshot` and `log` know the formats, `directory` finds the files, `state` rebuilds the tree.
-//! `later_writes` compares the logs with a replica that starts beside them.
+//! `later_writes` compares the logs with a replica that starts beside them, and `process` finds a
+//! server that still runs.
 
 pub(super) mod digest;
 pub(super) mod directory;
 pub(super) mod later_writes;
 pub(super) mod log;
+pub(super) mod process;
 mod records;
 mod snappy;
 pub(super) mod snapshot;

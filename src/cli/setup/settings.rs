@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use znodefs::client::ConnectString;
+use znodefs::properties::{self, Property};
 
 use super::bundle::Bundle;
 
@@ -104,18 +105,26 @@ standaloneEnabled=false
 
 /// Returns whether a `zoo.cfg` has only the settings with which the package installs it.
 pub fn is_packaged(text: &str) -> bool {
-    settings(text).eq([
+    let packaged = [
         ("dataDir", "/var/lib/znodefs"),
         ("clientPort", "2181"),
         ("clientPortAddress", "127.0.0.1"),
-    ])
+    ];
+    replica_settings(text).iter().map(|one| (&*one.key, &*one.value)).eq(packaged)
 }
 
 /// Returns whether a `zoo.cfg` admits clients by their roles, as a generated one does.
 pub fn has_roles(text: &str) -> bool {
-    settings(text).any(|setting| setting == ("ssl.roles", "true"))
+    properties::value(&replica_settings(text), "ssl.roles")
+        .is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
+/// Returns the settings of a `zoo.cfg`; none if it is malformed.
+fn replica_settings(text: &str) -> Vec<Property> {
+    properties::parse(REPLICA_FILE, text).unwrap_or_default()
+}
+
+/// Returns the settings of a `client.conf`.
 fn settings(text: &str) -> impl Iterator<Item = (&str, &str)> {
     let lines =
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -127,8 +136,10 @@ fn settings(text: &str) -> impl Iterator<Item = (&str, &str)> {
 fn with_lines(text: &str, prefix: &str, new: &str) -> String {
     let mut new = Some(new);
     let mut result = String::new();
+    let mut is_continued = false;
     for line in text.lines() {
-        if line.trim_start().starts_with(prefix) {
+        if is_continued || line.trim_start().starts_with(prefix) {
+            is_continued = properties::continues(line);
             result.extend(new.take());
         } else {
             result.extend([line, "\n"]);

@@ -1,10 +1,10 @@
 //! Parses the keys about the authentication of clients into the draft.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use znodefs::properties::Property;
 use znodefs_core::scheme::Scheme;
 
 use super::ConfigDraft;
-use crate::config::properties::Property;
 
 const PACKAGE: &str = "org.apache.zookeeper.server.auth.";
 

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use znodefs::properties::Property;
 use znodefs::wire::membership::{
     GroupLines, HostPort, Member, MemberRole, ServerId, conflict, is_any_address, secure_address,
 };
@@ -13,7 +14,6 @@ use znodefs::wire::membership::{
 use super::authentication_draft::AuthenticationDraft;
 use crate::config::audit::AuditTarget;
 use crate::config::client_tls::{ClientAuth, ClientTlsDraft, PortSecurity};
-use crate::config::properties::Property;
 use crate::config::tls::{QuorumKeys, QuorumTlsConfig, StoreFile, TlsDraft};
 use crate::config::{
     ConfigError, FourLetterWords, LoadedConfig, PurgePolicy, ServerConfig, read_my_id,

@@ -4,12 +4,12 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use znodefs::properties::Property;
 use znodefs::wire::membership::MemberRole;
 
 use super::values::ANY;
 use super::{ConfigDraft, NumberRange, Setting, SettingEffect, authentication};
 use crate::config::FourLetterWords;
-use crate::config::properties::Property;
 use crate::config::words::Word;
 
 const POSITIVE: NumberRange = (1, i32::MAX as i64);

@@ -4,11 +4,11 @@ mod settings_page;
 
 use std::collections::HashSet;
 
+use znodefs::properties::parse;
 use znodefs_core::zab::ServerId;
 
 use super::*;
 use crate::config::client_tls::PortSecurity;
-use crate::config::properties::parse;
 use crate::config::tls::QuorumKeys;
 use crate::config::{FourLetterWords, PurgePolicy, ServerConfig};
 

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
+use znodefs::properties::Property;
+
 use super::implemented::{boolean, text};
 use super::{ConfigDraft, Setting};
-use crate::config::properties::Property;
 use crate::config::tls::StoreFile;
 
 /// The keys of TLS that have an effect.

@@ -4,7 +4,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::config::{LoadedConfig, ServerConfig, properties};
+use znodefs::properties;
+
+use crate::config::{LoadedConfig, ServerConfig};
 
 type Encoding = dyn Fn(&str) -> Vec<u8>;
 

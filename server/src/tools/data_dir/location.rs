@@ -65,14 +65,7 @@ impl Location {
         };
         match std::fs::metadata(path) {
             Ok(metadata) if !metadata.is_dir() => {
-                require_content(path).map_err(ToolError::Usage)?;
-                // Looking into a pipe would consume it.
-                if metadata.is_file()
-                    && let Ok(found) = FileType::of(path)
-                    && let Some(explanation) = found.explanation(path)
-                {
-                    return Err(ToolError::Usage(explanation));
-                }
+                require_configuration(path)?;
                 let config = ServerConfig::load(path)
                     .map_err(|error| ToolError::Usage(error.to_string()))?
                     .config;
@@ -160,6 +153,14 @@ impl Location {
 pub(crate) fn my_id_in(data_dir: &Path) -> Option<String> {
     let text = text_file::decode(&text_file::read(data_dir.join("myid")).ok()?);
     Some(text.lines().next().unwrap_or_default().trim().to_owned())
+}
+
+/// Fails for a file that is known to be something else than a configuration.
+pub(crate) fn require_configuration(file: &Path) -> Result<(), ToolError> {
+    require_content(file).map_err(ToolError::Usage)?;
+    // Looking into a pipe would consume it.
+    let found = file.is_file().then(|| FileType::of(file).ok()).flatten();
+    found.and_then(|found| found.explanation(file)).map_or(Ok(()), |why| Err(ToolError::Usage(why)))
 }
 
 /// Fails for an empty file, which a failed `znoded backup DIR - > FILE` leaves behind.

@@ -12,6 +12,7 @@ use crate::tools::data_dir::survey::TreeSize;
 use crate::tools::error::ToolError;
 use crate::tools::report::progress::Progress;
 use crate::tools::zookeeper::directory::{DataFile, ServerFiles};
+use crate::tools::zookeeper::process::user_of;
 use crate::tools::zookeeper::snapshot::ZooKeeperSnapshot;
 use crate::tools::zookeeper::stream::{FileError, RecordStream};
 use crate::tools::zookeeper::{log, snapshot, state};
@@ -59,7 +60,7 @@ impl Inspection<'_> {
     }
 
     fn zookeeper_heading(&mut self, files: &ServerFiles) -> Result<(), ToolError> {
-        let (shown, user) = (files.data_dir.display().to_string(), files.user());
+        let (shown, user) = (files.data_dir.display().to_string(), user_of(files));
         let number = |epoch: Option<Epoch>| epoch.map(|epoch| epoch.0);
         self.out.item(
             || {

@@ -1,21 +1,18 @@
-//! Finds the files of an Apache ZooKeeper server, and a server that uses them.
+//! Finds the files of an Apache ZooKeeper server.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::SystemTime;
 
-use znodefs::{Epoch, Zxid, text_file};
+use znodefs::{Epoch, Zxid, properties, text_file};
 
 use super::snapshot;
 use super::stream::RecordStream;
 use crate::persistence::directories::{APACHE_DIRECTORY_NAME, is_same};
-use crate::tools::data_dir::location::Location;
+use crate::tools::data_dir::location::{Location, require_configuration};
 use crate::tools::error::ToolError;
 use crate::tools::report::progress::Progress;
-
-/// The main classes of ZooKeeper's servers.
-const SERVER_CLASSES: [&str; 2] = ["QuorumPeerMain", "ZooKeeperServerMain"];
 
 /// A snapshot or log.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,14 +67,18 @@ impl ServerFiles {
     /// Finds the files named by `path`: a dataDir, the directory `version-2` inside it, or a
     /// zoo.cfg.
     pub(crate) fn find(path: &Path, log_dir: Option<&Path>) -> Result<ServerFiles, ToolError> {
+        if path.exists() && !path.is_dir() {
+            require_configuration(path)?;
+            let (data_dir, configured) = configured_directories(path).map_err(ToolError::Usage)?;
+            return ServerFiles::read(data_dir, log_dir.map(Path::to_owned).or(configured));
+        }
         let location = Location::named(path)?;
         let is_inner = path.file_name().is_some_and(|name| name == APACHE_DIRECTORY_NAME);
         let data_dir = match path.parent() {
             Some(parent) if is_inner => parent.to_owned(),
             _ => location.data_dir,
         };
-        let log_dir = log_dir.map(Path::to_owned).or(location.log_dir);
-        ServerFiles::read(data_dir, log_dir)
+        ServerFiles::read(data_dir, log_dir.map(Path::to_owned))
     }
 
     /// Takes a snapshot for the only file of a standalone server. Its name may lack the zxid, so the
@@ -118,10 +119,16 @@ impl ServerFiles {
         })
     }
 
+    /// Returns whether the user has named a snapshot in place of a directory.
+    pub(crate) fn is_single_snapshot(&self) -> bool {
+        self.data_dir.is_file()
+    }
+
     /// Fails if a file was written, added or removed since the files were found.
     pub(crate) fn check_unchanged(&self) -> Result<(), ToolError> {
-        let is_snapshot = self.data_dir.is_file();
-        if is_snapshot || ServerFiles::read(self.data_dir.clone(), self.log_dir.clone())? == *self {
+        if self.is_single_snapshot()
+            || ServerFiles::read(self.data_dir.clone(), self.log_dir.clone())? == *self
+        {
             return Ok(());
         }
         let shown = self.data_dir.display();
@@ -134,16 +141,20 @@ impl ServerFiles {
     pub(crate) fn epoch(&self) -> Epoch {
         self.accepted.max(self.current).unwrap_or_default()
     }
+}
 
-    /// Returns the ID of a process that uses the files, if this user can see it. ZooKeeper does not
-    /// lock its directories, and opens a log only when it writes.
-    pub(crate) fn user(&self) -> Option<u32> {
-        let directories: Vec<&Path> =
-            std::iter::once(&self.data_dir).chain(&self.log_dir).map(PathBuf::as_path).collect();
-        let processes = fs::read_dir("/proc").ok()?.flatten();
-        let mut ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        ids.find(|id| is_server_of(*id, &directories))
-    }
+/// Returns the dataDir and the dataLogDir of a `zoo.cfg`. It need not be one that `znoded` accepts.
+pub(super) fn configured_directories(file: &Path) -> Result<(PathBuf, Option<PathBuf>), String> {
+    let shown = file.display().to_string();
+    let bytes = text_file::read(file)
+        .map_err(|error| format!("cannot read configuration file {shown}: {error}"))?;
+    let all =
+        properties::parse(&shown, &text_file::decode(&bytes)).map_err(|error| error.to_string())?;
+    let directory = |key| properties::value(&all, key).map(PathBuf::from);
+    let data_dir = directory("dataDir").ok_or_else(|| {
+        format!("{shown}: missing key dataDir: expected the zoo.cfg of a ZooKeeper server")
+    })?;
+    Ok((data_dir, directory("dataLogDir")))
 }
 
 /// Returns the logs with contents in a dataDir or dataLogDir, oldest first; none after an error.
@@ -201,31 +212,4 @@ fn number<T: FromStr>(path: &Path) -> Result<Option<T>, ToolError> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(invalid(error.to_string())),
     }
-}
-
-/// Whether a process is a ZooKeeper server with one of these directories: its arguments name the
-/// directory, or a configuration file that does.
-fn is_server_of(process: u32, directories: &[&Path]) -> bool {
-    let process = PathBuf::from(format!("/proc/{process}"));
-    let Ok(arguments) = fs::read(process.join("cmdline")) else { return false };
-    let arguments = String::from_utf8_lossy(&arguments);
-    if !SERVER_CLASSES.iter().any(|class| arguments.contains(class)) {
-        return false;
-    }
-    let is_one = |name: &str| {
-        let path = process.join("cwd").join(name.trim());
-        directories.iter().any(|directory| is_same(directory, &path))
-    };
-    arguments.split('\0').filter(|argument| !argument.is_empty()).any(|argument| {
-        let file = process.join("cwd").join(argument);
-        let has_short_text = fs::metadata(&file).is_ok_and(|file| file.len() < 1 << 20);
-        is_one(argument)
-            || has_short_text
-                && fs::read_to_string(&file).is_ok_and(|text| {
-                    let values = text.lines().filter_map(|line| line.split_once('='));
-                    values
-                        .filter(|(key, _)| matches!(key.trim(), "dataDir" | "dataLogDir"))
-                        .any(|(_, value)| is_one(value))
-                })
-    })
 }

@@ -1,4 +1,4 @@
-//! Parser for the syntax of zoo.cfg: Java properties, as `java.util.Properties.load` reads them.
+//! The only parser for the syntax of zoo.cfg: Java properties, as `java.util.Properties.load` reads them.
 //! Knows no keys and does no I/O.
 //!
 //! Unlike Java, which assumes ISO-8859-1, it expects what [`decode`] reads: editors have written UTF-8
@@ -6,8 +6,8 @@
 
 use std::fmt;
 
-pub use znodefs::text_file::decode;
-use znodefs::text_file::{self, Undecodable};
+pub use crate::text_file::decode;
+use crate::text_file::{self, Undecodable};
 
 /// One `key=value` pair.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,8 +83,15 @@ pub fn parse(file: &str, text: &str) -> Result<Vec<Property>, SyntaxError> {
     Ok(properties)
 }
 
+/// Returns the value that a key has in the end, unless that is empty. Like ZooKeeper, takes
+/// `zookeeper.KEY` for `KEY`.
+pub fn value<'a>(properties: &'a [Property], key: &str) -> Option<&'a str> {
+    let is_it = |one: &&Property| one.key.strip_prefix("zookeeper.").unwrap_or(&one.key) == key;
+    properties.iter().rfind(is_it).map(|one| one.value.as_str()).filter(|value| !value.is_empty())
+}
+
 /// Whether a line ends with a backslash that is not itself escaped.
-fn continues(line: &str) -> bool {
+pub fn continues(line: &str) -> bool {
     (line.len() - line.trim_end_matches('\\').len()) % 2 == 1
 }
 
