@@ -104,7 +104,8 @@ def pass_the_refusal(servers):
     for server in servers:
         refusal = sh(f"znoded {server.config}", status=3)
         assert printed("Apache ZooKeeper has changes") in refusal, refusal
-        said[server] = sh(re.search(r"ZooKeeper's data.*?`(.*?)`", refusal)[1])
+        moves, import_ = re.search(r"ZooKeeper's data.*?`(.*?)`, then `(.*?)`", refusal).groups()
+        said[server] = sh(f"{moves}; {import_.replace('ZOO_CFG', str(server.config))}")
     catch_up(said, servers[0].data.name)
     start(servers, Server.start_znoded)
 

@@ -47,7 +47,8 @@ pub(crate) struct ImportArguments {
     #[arg(long, value_name = "N")]
     id: Option<u8>,
 
-    /// Import what precedes damaged or missing files, although later transactions are lost
+    /// Import what precedes damaged files, or a single snapshot, although later transactions are
+    /// lost
     #[arg(long)]
     accept_damage: bool,
 }

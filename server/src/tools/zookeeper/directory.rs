@@ -164,11 +164,6 @@ pub(super) fn logs_in(directory: &Path) -> Vec<DataFile> {
     logs
 }
 
-/// Returns whether a dataDir has a snapshot; `false` after an error.
-pub(super) fn has_snapshot(data_dir: &Path) -> bool {
-    snapshots_in(data_dir).is_ok_and(|snapshots| !snapshots.is_empty())
-}
-
 fn snapshots_in(data_dir: &Path) -> Result<Vec<DataFile>, ToolError> {
     list(&data_dir.join(APACHE_DIRECTORY_NAME), "snapshot.", &["gz", "snappy"])
 }

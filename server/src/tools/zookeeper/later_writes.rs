@@ -23,7 +23,7 @@ use znodefs_core::codec;
 use znodefs_core::tree::{DataTree, OwnerKind, ZOOKEEPER_PATH};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
 
-use super::directory::{DataFile, has_snapshot, logs_in};
+use super::directory::{DataFile, logs_in};
 use super::log;
 use super::state::needed;
 use crate::config::ServerConfig;
@@ -137,18 +137,13 @@ fn choices(config: &ServerConfig, directories: &[&Path]) -> String {
         moves.collect::<Vec<_>>().join(" && ")
     };
 
-    let mut import = format!("znoded import --id {}", config.server_id);
-    if let Some(log_dir) = directories.get(1).filter(|log_dir| !logs_in(log_dir).is_empty()) {
-        import += &format!(" --log-dir {}", word(log_dir));
-    }
-    let data = word(directories[0]);
-    let replace = if has_snapshot(directories[0]) {
-        format!("`{} && {import} {data} {data}`", set_aside(DIRECTORY_NAME))
-    } else {
-        // Only the logs are shared, and nothing here says where the snapshots are.
-        let moves = set_aside(DIRECTORY_NAME);
-        format!("`{moves}`, then `{import} DIR {data}` with ZooKeeper's dataDir as DIR")
-    };
+    // Only that file says where ZooKeeper has its snapshots and its logs.
+    let replace = format!(
+        "`{}`, then `znoded import --id {} ZOO_CFG {}` with ZooKeeper's own zoo.cfg as ZOO_CFG",
+        set_aside(DIRECTORY_NAME),
+        config.server_id,
+        word(directories[0])
+    );
     let others = if config.members.len() > 1 {
         "; make the same choice on every member, each with its own --id and paths"
     } else {

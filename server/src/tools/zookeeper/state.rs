@@ -43,7 +43,14 @@ pub(crate) fn rebuild(
     let length = files.snapshots.first().into_iter().chain(&files.logs).map(|file| file.length);
     let progress = Progress::bytes("reading", Some(length.sum()));
     let base = newest_snapshot(files, &progress)?;
+    require_log(files, base.snapshot.newest)?;
     let mut damage = Vec::new();
+    if files.is_single_snapshot() {
+        damage.push(
+            "a snapshot without its log lacks all later transactions, and can hold half of one"
+                .into(),
+        );
+    }
     let mut accept = |reason: String, advice: &str| {
         if accepts_damage {
             damage.push(reason);
@@ -52,14 +59,6 @@ pub(crate) fn rebuild(
             Err(ToolError::DataDirectory(format!("{reason}; {advice}")))
         }
     };
-    if files.logs.is_empty() {
-        let shown = files.log_dir.as_ref().unwrap_or(&files.data_dir).display();
-        accept(
-            format!("no transaction log in {shown}"),
-            "if the zoo.cfg has a dataLogDir, add --log-dir DIR; if the log is lost, add \
-             --accept-damage to import the snapshot alone",
-        )?;
-    }
     let mut replay = LogReplay::new(base);
     for file in needed(&files.logs, replay.last) {
         let read = log::read(&file.path, &progress, |_, logged| replay.apply(logged));
@@ -100,6 +99,24 @@ pub(crate) fn rebuild(
     let LogReplay { mut tree, replayed, .. } = replay;
     end_unknown_sessions(&mut tree);
     Ok(RebuiltState { tree, replayed, is_verified, damage })
+}
+
+/// Fails without a log, unless the user has named a snapshot that has a transaction. The newest
+/// snapshot of a directory can be of any age, and the first one is empty.
+fn require_log(files: &ServerFiles, newest: Zxid) -> Result<(), ToolError> {
+    let shown = files.log_dir.as_ref().unwrap_or(&files.data_dir).display();
+    let problem = if files.is_single_snapshot() {
+        (newest == Zxid::ZERO).then(|| format!("{shown} has only the empty tree of a new server"))
+    } else {
+        let has_log = files.logs.iter().any(|log| log.length > 0);
+        (!has_log).then(|| format!("no transaction log in {shown}"))
+    };
+    problem.map_or(Ok(()), |problem| {
+        Err(ToolError::DataDirectory(format!(
+            "{problem}; import the server's zoo.cfg, or its dataDir with --log-dir DATALOGDIR; if the \
+             log is lost, import the directory of another member"
+        )))
+    })
 }
 
 /// Reads the newest snapshot that is whole. A server that is killed leaves incomplete ones.
