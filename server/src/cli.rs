@@ -283,6 +283,7 @@ fn exit_code(error: &StartError) -> u8 {
         StartError::Storage(StorageError::Snapshot(_) | StorageError::SnapshotsMissing { .. }) => {
             10
         }
+        StartError::Outvoted { .. } if service_manager::is_present() => 20,
         StartError::Tls(_) => 2,
         StartError::AdminListen { .. } => 4,
         StartError::QuorumListen { .. } => 14,

@@ -36,6 +36,13 @@ pub enum StartError {
     )]
     OtherVoters { path: PathBuf, voters: String },
     #[error(
+        "the other replicas have lost committed transactions, and {} may have their only copy: keep \
+         them with `znoded recover`, or drop them by moving that directory away (see 'A majority \
+         with old data' in docs/backup.md)",
+        path.display()
+    )]
+    Outvoted { path: PathBuf },
+    #[error(
         "cannot listen on {address}: the port is in use by another process; stop that process, or choose \
          another port (clientPort or secureClientPort in the configuration, --listen on the command line)"
     )]

@@ -22,7 +22,8 @@ use crate::error::{FatalError, StartError};
 use crate::monitoring::admin::{self, HttpRoutes};
 use crate::monitoring::{certificates, trends};
 use crate::net;
-use crate::persistence::{Disks, directories};
+use crate::persistence::files::outvoted;
+use crate::persistence::{Disk, Disks, StorageError, directories};
 use crate::security::revoked::RevokedKeys;
 use crate::security::sasl::ReloadedUsers;
 use crate::security::tls::QuorumTls;
@@ -81,7 +82,11 @@ impl Server {
         environment: Environment,
         audit: Option<Arc<AuditLog>>,
     ) -> Result<Server, StartError> {
-        let data_path = disks.data.path().to_owned();
+        let data_disk = Arc::clone(&disks.data);
+        let data_path = data_disk.path().to_owned();
+        if outvoted::is_marked(&*data_disk).map_err(StorageError::from)? {
+            return Err(StartError::Outvoted { path: data_path });
+        }
         let quorum_tls = config.quorum_tls.as_ref().filter(|_| config.is_member());
         let quorum_tls = quorum_tls.map(QuorumTls::load).transpose()?;
         let sasl = match &config.sasl {
@@ -126,7 +131,7 @@ impl Server {
         }
         shared.client_tls = client_tls;
         let shared = Arc::new(shared);
-        let (on_end, ended) = core_end_channel(&shared);
+        let (on_end, ended) = core_end_channel(&shared, data_disk);
         let tls = quorum_tls.clone();
         let core = ensemble::start(&shared, recovered, &environment, tls, on_end).await?;
         let mut server = Server {
@@ -347,11 +352,19 @@ impl Drop for CloseConnections {
 /// Returns the callback for the end of the core thread and a receiver for its result.
 fn core_end_channel(
     shared: &Arc<SharedState>,
+    data_disk: Arc<dyn Disk>,
 ) -> (impl FnOnce(CoreResult) + Send + use<>, watch::Receiver<Option<CoreResult>>) {
     let (sender, ended) = watch::channel(None);
     let closing = CloseConnections(Arc::clone(shared));
     let on_end = move |result: CoreResult| {
         drop(closing);
+        if matches!(result, Err(FatalError::Outvoted { is_voter: true, .. }))
+            && let Err(error) = outvoted::mark(&*data_disk)
+        {
+            warn!(%error, "cannot record that this voter was outvoted: do not start it again");
+        }
+        // It keeps the directory locked.
+        drop(data_disk);
         debug!("core thread ended");
         sender.send_replace(Some(result));
     };

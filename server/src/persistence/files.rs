@@ -5,6 +5,7 @@ pub(crate) mod committed;
 pub(crate) mod contact;
 pub(crate) mod epoch;
 pub(crate) mod optional;
+pub(crate) mod outvoted;
 
 use std::path::PathBuf;
 
