@@ -64,6 +64,10 @@ pub(crate) struct BackupArguments {
     #[arg(long, value_name = "ZXID|TIME", value_parser = Moment::parse)]
     to: Option<Moment>,
 
+    /// Back up a member that is stopped or has no quorum, although the others may have later writes
+    #[arg(long)]
+    accept_stale: bool,
+
     /// The dataLogDir, if the replica has one
     #[arg(long, value_name = "DIR")]
     log_dir: Option<PathBuf>,
@@ -142,7 +146,7 @@ fn make(arguments: &BackupArguments, file: &Path) -> Result<Backup, ToolError> {
     let location = Location::find(&arguments.path, arguments.log_dir.as_deref())?;
     match arguments.to {
         Some(moment) => back_up_past(&location, moment, file),
-        None => back_up(&location, file),
+        None => back_up(&location, file, arguments.accept_stale),
     }
 }
 
@@ -161,8 +165,13 @@ fn verify_download(file: &Path) -> Result<Backup, ToolError> {
     })
 }
 
-/// Backs up a replica, running or not, to a new file.
-pub(crate) fn back_up(location: &Location, file: &Path) -> Result<Backup, ToolError> {
+/// Backs up a replica, running or not, to a new file. Fails for a member that may be behind its
+/// ensemble, unless `accepts_stale`: its old tree must not replace a later backup.
+pub(crate) fn back_up(
+    location: &Location,
+    file: &Path,
+    accepts_stale: bool,
+) -> Result<Backup, ToolError> {
     let disks = location.read_only();
     let (survey, mut tree) = consistent_state(location, &disks)?;
     let Some(identity) = survey.identity.as_ref().ok().copied().flatten() else {
@@ -173,6 +182,12 @@ pub(crate) fn back_up(location: &Location, file: &Path) -> Result<Backup, ToolEr
     if has_peers(&*disks.data) {
         let logged = tree.last_applied();
         let standing = Standing::wait(location, identity.ensemble_id, logged);
+        if let Some(doubt) = standing.doubt().filter(|_| !accepts_stale) {
+            return Err(ToolError::Failed(format!(
+                "no backup was made: {doubt} (use a member that serves, or `znoded backup \
+                 --accept-stale` on this one)"
+            )));
+        }
         // A later leader may have dropped the end of the log.
         let is_doubtful =
             standing.has_proposals || standing.committed.zxid.epoch() != logged.epoch();

@@ -98,7 +98,8 @@ fn make(shared: &SharedState) -> Result<(File, Backup), String> {
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
     let name = format!("backup-{}-{number}.tmp", std::process::id());
     let path = config.data_dir.join(name);
-    let made = backup::back_up(&location, &path).map_err(|error| error.to_string());
+    let accepts_stale = false;
+    let made = backup::back_up(&location, &path, accepts_stale).map_err(|error| error.to_string());
     let opened = made.and_then(|backup| {
         let file = File::open(&path).map_err(|error| unreadable(&path, &error))?;
         Ok((file, backup))

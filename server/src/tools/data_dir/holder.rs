@@ -1,4 +1,4 @@
-//! Finds the process that uses a replica's directory, without locking it.
+//! Finds the process that uses a replica's directory.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -22,6 +22,13 @@ pub(crate) fn holder(directory: &Path) -> Option<String> {
         matches!(it.lock_type, LockType::FLock) && it.pid == Some(pid) && it.inode == inode
     };
     lines.flat_map(|locks| locks.0).any(holds).then(|| pid.to_string())
+}
+
+/// Returns whether a process holds the lock of a replica's directory, also one in another PID
+/// namespace. Takes the lock for a moment otherwise, so ask [`holder`] first.
+pub(crate) fn is_locked(directory: &Path) -> bool {
+    let lock = fs::File::open(directory.join(LOCK_NAME));
+    lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(fs::TryLockError::WouldBlock)))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use znodefs::Zxid;
 
+use super::holder::is_locked;
 use super::location::Location;
 use crate::persistence::file_header::FileKind;
 use crate::persistence::files::contact::Contact;
@@ -38,13 +39,13 @@ impl Standing {
     /// Gives a member time to record the commit of `logged`, the end of its log.
     pub(crate) fn wait(location: &Location, ensemble_id: EnsembleId, logged: Zxid) -> Standing {
         let data = location.read_only().data;
-        let runs = location.holder().is_some();
+        let runs = location.holder().is_some()
+            || Contact::read(&*data) == Contact::Serving && is_locked(&location.data_path());
         let mut waited = Duration::ZERO;
         loop {
             let contact = runs.then(|| Contact::read(&*data));
             let committed = CommittedPosition::read(&*data, ensemble_id);
             let has_proposals = committed.zxid < logged;
-            // A member in another PID namespace seems not to run.
             let limit = if contact == Some(Contact::Serving) { WAIT_SERVING } else { WAIT };
             if !has_proposals || waited >= limit {
                 return Standing { committed, contact, has_proposals };
@@ -59,8 +60,8 @@ impl Standing {
         !self.has_proposals || self.contact == Some(Contact::CutOff)
     }
 
-    /// Returns a warning unless the member is up to date. `fate` says what became of its proposals.
-    pub(crate) fn warning(&self, fate: &str) -> Option<String> {
+    /// Says why the member may be behind, unless it is up to date.
+    pub(crate) fn doubt(&self) -> Option<String> {
         let reason = match self.contact {
             Some(Contact::Serving) if !self.has_proposals => return None,
             Some(Contact::Serving) => "it does not commit",
@@ -68,7 +69,12 @@ impl Standing {
             Some(Contact::Unknown) => "it is not known to have a quorum",
             None => "it is not known to run",
         };
-        let mut warning = format!("this member may be behind, since {reason}");
+        Some(format!("this member may be behind, since {reason}"))
+    }
+
+    /// Returns a warning unless the member is up to date. `fate` says what became of its proposals.
+    pub(crate) fn warning(&self, fate: &str) -> Option<String> {
+        let mut warning = self.doubt()?;
         if self.has_proposals {
             let last = self.committed.zxid;
             warning +=
