@@ -44,6 +44,9 @@ pub struct Bundle {
     /// For a replica: its `maxTreeBytes`. Ensembles from before 0.5 have neither that nor quotas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tree_bytes_max: Option<u64>,
+    /// For a replica: whether `znode ensemble rebuild` has run, so that the ensemble has had a tree.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rebuilt: bool,
 }
 
 /// Stored as `server.N` lines.

@@ -192,6 +192,12 @@ impl Installation<'_> {
         }
     }
 
+    /// Returns whether the replica has belonged to an ensemble, or has been restored.
+    pub fn has_tree(&self) -> Result<bool, Failure> {
+        let configured = self.old_replica_settings()?.and_then(|text| settings::data_dir(&text));
+        Ok(configured.as_ref().unwrap_or(&self.data).join("znodefs-1/identity").exists())
+    }
+
     fn has_data(&self) -> Result<bool, Failure> {
         if !self.data.exists() {
             return Ok(false);

@@ -76,6 +76,9 @@ pub struct Roster {
     /// See [`Bundle::tree_bytes_max`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tree_bytes_max: Option<u64>,
+    /// See [`Bundle::is_rebuilt`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_rebuilt: bool,
 }
 
 impl Roster {
@@ -94,6 +97,7 @@ impl Roster {
             members_version: None,
             generations: BTreeMap::new(),
             tree_bytes_max: None,
+            is_rebuilt: false,
         };
         identities.into_iter().try_for_each(|identity| roster.add(identity))?;
         roster.members.0 = roster.hosts.iter().filter_map(|host| roster.as_voter(host)).collect();
@@ -249,6 +253,7 @@ impl Roster {
             self.revoke(name, now);
         }
         self.set_members(Members(members), now);
+        self.is_rebuilt = true;
         Ok(())
     }
 
@@ -319,6 +324,7 @@ impl Roster {
                 .map(|_| self.revocations().map(|(entry, _)| entry).collect()),
             members_version: self.members_version,
             tree_bytes_max: host.server_id.and(self.tree_bytes_max),
+            is_rebuilt: self.is_rebuilt && host.server_id.is_some(),
         }
     }
 }

@@ -2,7 +2,7 @@
 //! servers changes. No I/O.
 
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use znodefs::client::ConnectString;
 use znodefs::properties::{self, Property};
@@ -117,6 +117,11 @@ pub fn is_packaged(text: &str) -> bool {
 pub fn has_roles(text: &str) -> bool {
     properties::value(&replica_settings(text), "ssl.roles")
         .is_some_and(|value| value.eq_ignore_ascii_case("true"))
+}
+
+/// Returns the `dataDir` of a `zoo.cfg`.
+pub fn data_dir(text: &str) -> Option<PathBuf> {
+    properties::value(&replica_settings(text), "dataDir").map(PathBuf::from)
 }
 
 /// Returns the settings of a `zoo.cfg`; none if it is malformed.

@@ -53,6 +53,9 @@ pub struct JoinCommand {
     /// standard input, after the bundle
     #[arg(long, value_name = "BACKUP")]
     restore: Option<PathBuf>,
+    /// After 'znode ensemble rebuild', start the replica with an empty tree instead of a backup
+    #[arg(long, conflicts_with = "restore")]
+    empty: bool,
     /// Put all files below this directory, and start nothing
     #[arg(long, value_name = "DIR", value_parser = parse_root)]
     root: Option<PathBuf>,
@@ -113,6 +116,9 @@ impl JoinCommand {
         let installation =
             Installation::check(&bundle, root, installed, admission.replaces_revoked_key)?;
         admission.objection.map_or(Ok(()), Err)?;
+        if self.restore.is_none() && !self.empty {
+            admission::require_tree(&given, &bundle, &installation).await?;
+        }
         let mount = self.mount.as_ref().map(|path| (unit_instance(path), root.join(&path[1..])));
         if let Some((instance, mountpoint)) = &mount {
             installation.check_mount(instance, mountpoint)?;

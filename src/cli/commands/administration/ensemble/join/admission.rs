@@ -1,5 +1,5 @@
 //! Checks with the running replicas that a bundle is neither revoked nor outdated, before `join`
-//! changes a file. If none answers, the bundle is accepted.
+//! changes a file. If none answers, the bundle is accepted, unless it would begin a second tree.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::cli::connector::{Given, Settings};
 use crate::cli::failure::Failure;
 use crate::cli::setup::authority::Identity;
 use crate::cli::setup::bundle::Bundle;
-use crate::cli::setup::install::{Installed, old_members, write_for_trial};
+use crate::cli::setup::install::{Installation, Installed, old_members, write_for_trial};
 
 const LIMIT: Duration = Duration::from_secs(2);
 
@@ -42,9 +42,7 @@ impl Admission {
         let mut servers = offered.clone();
         let others = installed.servers.iter().flat_map(|known| &known.servers);
         servers.servers.extend(others.filter(|server| !offered.servers.contains(server)).cloned());
-        let trial = tempfile::tempdir().map_err(|error| {
-            Failure::failed(format!("cannot create a temporary directory: {error}"))
-        })?;
+        let trial = trial_directory()?;
         let settings = |identity: &Identity, name: &str| {
             let directory = trial.path().join(name);
             given.only(&write_for_trial(&directory, &bundle.authority, identity, &servers)?)
@@ -77,6 +75,32 @@ impl Admission {
         }
         Ok(admission)
     }
+}
+
+/// Fails if the replica of a rebuilt ensemble has no tree, and no other one to copy it from.
+pub(super) async fn require_tree(
+    given: &Given,
+    bundle: &Bundle,
+    installation: &Installation<'_>,
+) -> Result<(), Failure> {
+    if !bundle.is_rebuilt || installation.has_tree()? {
+        return Ok(());
+    }
+    let (trial, servers) = (trial_directory()?, bundle.members.servers(bundle.client_port));
+    let file = write_for_trial(trial.path(), &bundle.authority, &bundle.identity, &servers)?;
+    if given.only(&file)?.connector().with_root_session(async |_| Ok(())).await.is_ok() {
+        return Ok(());
+    }
+    Err(Failure::failed(
+        "cannot join: the ensemble was rebuilt and does not serve, so this replica would start with \
+         an empty tree (add --restore BACKUP; or add --empty to go on without a backup, or to copy \
+         the tree from the others later); nothing was changed",
+    ))
+}
+
+fn trial_directory() -> Result<tempfile::TempDir, Failure> {
+    tempfile::tempdir()
+        .map_err(|error| Failure::failed(format!("cannot create a temporary directory: {error}")))
 }
 
 async fn verdict(settings: &Settings) -> Verdict {
