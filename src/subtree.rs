@@ -10,6 +10,7 @@
 mod archive;
 mod author;
 mod check;
+pub mod counter;
 mod existing;
 mod exposure;
 pub mod gains;

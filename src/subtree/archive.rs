@@ -33,6 +33,8 @@ pub struct Entry<'a> {
     /// Whether an existing znode gets the ACL too.
     pub resets_acl: bool,
     pub original: Option<Original>,
+    /// The least number in its next sequential child's name, if it has no `original`.
+    pub counter: i32,
 }
 
 /// What only a backup knows about a znode.
@@ -70,7 +72,7 @@ impl Value<'_> {
 
 impl<'a> Entry<'a> {
     pub fn new(data: Value<'a>, acl: Vec<Acl>) -> Entry<'a> {
-        Entry { line: 0, data, acl, resets_acl: true, original: None }
+        Entry { line: 0, data, acl, resets_acl: true, original: None, counter: 0 }
     }
 }
 

@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::archive::{Archive, Entry, Value};
 use super::author::{Author, is_masked};
+use super::counter::counter_of;
 use super::existing::{has_other_type, has_replaced_directory, is_held, is_other_ttl_lock};
 use super::exposure::exposure_warning;
 use super::inheritance::AclInheritance;
@@ -432,32 +433,31 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Makes sure that no sequential name of a backup is given out again.
+    /// Makes sure that no sequential name of an archive is given out again.
     fn raise_counters(&mut self) {
         let mut created = HashMap::<&str, i64>::new();
         for (path, change) in &self.changes {
-            if let (Change::Create(Entry { original: Some(_), .. }), Some(parent)) =
-                (change, path::parent(path))
-            {
+            if let (Change::Create(_), Some(parent)) = (change, path::parent(path)) {
                 *created.entry(parent).or_default() += 1;
             }
         }
         let ancestors = self.archive.ancestors.iter().map(|(path, entry)| (path, entry));
         let ancestors = ancestors.filter(|(path, _)| self.changes.contains_key(*path));
         for (path, entry) in ancestors.chain(&self.archive.entries) {
-            let Some(original) = entry.original.filter(|original| original.counter > 0) else {
+            let counter = entry.original.map_or(entry.counter, |original| original.counter);
+            if counter <= 0 {
                 continue;
-            };
+            }
             let created = created.get(path.as_str()).copied().unwrap_or_default();
             // Servers delete an empty container that has had a child.
-            let would_expire = original.mode == CreateMode::Container
+            let would_expire = entry.original.is_some_and(|it| it.mode == CreateMode::Container)
                 && created == 0
                 && !self.archive.has_children(path);
             let from = match self.changes.get(path) {
                 Some(Change::Recreate(..)) => 0,
                 _ => self.seen.get(path).map_or(0, |seen| seen.counter),
             };
-            let to = i64::from(original.counter) - created;
+            let to = i64::from(counter) - created;
             if to <= i64::from(from) || would_expire || self.is_kept(path) {
                 continue;
             }
@@ -482,9 +482,7 @@ impl Seen {
             is_masked(acl).then_some(path).hash(&mut hasher);
             hasher.finish()
         });
-        // The cversion counts creations and deletions.
-        let counter = stat.cversion.wrapping_add(stat.num_children) as u32 / 2;
-        Seen { access, counter: counter as i32 }
+        Seen { access, counter: counter_of(stat) }
     }
 }
 

@@ -1,6 +1,5 @@
 //! Finds out whether the nightly updatedb(8) would walk through a mount.
 
-use std::fs;
 use std::path::Path;
 
 const FILE_SYSTEM: &str = "fuse.znodefs";
@@ -24,6 +23,8 @@ fn skips_mounts(settings: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

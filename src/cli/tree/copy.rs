@@ -43,7 +43,7 @@ pub async fn copy(
     let mut archive = Archive::new(to);
     let mut sources = Vec::new();
     let [source, target] = [from, to].map(|path| absolute(client.chroot(), path));
-    let add = |Znode { path, data, acl, stat }| {
+    let add = |Znode { path, data, acl, stat }, counter| {
         if is_masked(&acl) {
             return Err(Failure::failed(format!(
                 "{path}: the ACL is shown without its password hashes (authenticate as a user with \
@@ -52,7 +52,10 @@ pub async fn copy(
         }
         let data = archive.store(data.as_deref()).map_err(|error| failure(&archive, error))?;
         let acl = with_moved_rule(acl, &source, &target);
-        archive.entries.insert(format!("{to}{}", &path[from.len()..]), Entry::new(data, acl));
+        archive.entries.insert(
+            format!("{to}{}", &path[from.len()..]),
+            Entry { counter, ..Entry::new(data, acl) },
+        );
         sources.push((path, stat.version));
         Ok(())
     };

@@ -1,10 +1,12 @@
 //! Turns a subtree into the lines of its [`text`].
 
-use znodefs::client::Client;
+use znodefs::client::{Client, Error, Operations};
 use znodefs::recipe::lock_directory::{HOLDER, is_lock_directory};
+use znodefs::subtree::counter::{counter_of, number_in};
 use znodefs::{metadata, path};
 
 use super::acl::is_masked;
+use super::if_exists;
 use super::read::{TreeReader, Znode};
 use super::text;
 use crate::cli::failure::Failure;
@@ -26,7 +28,7 @@ pub async fn export(
     mut write: impl FnMut(&[String]) -> Result<(), Failure>,
 ) -> Result<Omissions, Failure> {
     let mut links = 0;
-    let visit = |znode: Znode| {
+    let visit = |znode: Znode, counter| {
         if has_acls && is_masked(&znode.acl) {
             return Err(Failure::failed(format!(
                 "{}: the ACL is shown without its password hashes (authenticate as a user with the \
@@ -39,19 +41,22 @@ pub async fn export(
         }
         let path = znode.path.strip_prefix(top.trim_end_matches('/')).unwrap_or_default();
         links += usize::from(!has_acls && metadata::is_link(&znode.acl));
-        write(&text::format_block(path, znode.data.as_deref(), has_acls.then_some(&znode.acl)))
+        let acl = has_acls.then_some(&znode.acl[..]);
+        let mut lines = text::format_block(path, znode.data.as_deref(), acl);
+        lines.extend(text::format_counter(counter));
+        write(&lines)
     };
     let ephemerals = read_lasting(client, top, visit).await?;
     write(&[text::END.into()])?;
     Ok(Omissions { ephemerals, links })
 }
 
-/// Visits the znodes that outlast their sessions, each with the ACL for a copy. Returns the number
+/// Visits the znodes that outlast their sessions, each with the ACL and the counter for a copy. Returns the number
 /// of the others: ephemeral znodes, locks with a TTL, and lock directories with their files.
 pub async fn read_lasting(
     client: &Client,
     top: &str,
-    mut visit: impl FnMut(Znode) -> Result<(), Failure>,
+    mut visit: impl FnMut(Znode, i32) -> Result<(), Failure>,
 ) -> Result<usize, Failure> {
     let mut reader = TreeReader::new(client, top, |_| true);
     let mut ephemerals = 0;
@@ -65,7 +70,9 @@ pub async fn read_lasting(
         let is_lock = is_lock_directory(client, &znode.path, &znode.stat, Some(&znode.acl)).await;
         let is_lock = is_lock.map_err(|error| failure((znode.path.clone(), error)))?;
         if !is_lock && !znode.is_ephemeral() && !znode.is_empty_ttl_lock() {
-            visit(Znode { acl: metadata::for_copy(&znode.acl, &znode.stat), ..znode })?;
+            let counter = counter_for_copy(client, &znode).await;
+            let counter = counter.map_err(|error| failure((znode.path.clone(), error)))?;
+            visit(Znode { acl: metadata::for_copy(&znode.acl, &znode.stat), ..znode }, counter)?;
         } else if znode.path == top {
             return Err(Failure::failed(format!(
                 "{top}: ephemeral znodes are not copied or exported"
@@ -76,4 +83,18 @@ pub async fn read_lasting(
         }
     }
     Ok(ephemerals)
+}
+
+/// Returns the counter of a znode that may be a queue, if its children do not imply it; otherwise
+/// 0. The counters of other directories would only clutter the differences between two exports.
+async fn counter_for_copy(client: &Client, znode: &Znode) -> Result<i32, Error> {
+    let counter = counter_of(&znode.stat);
+    if counter <= znode.stat.num_children {
+        return Ok(0);
+    }
+    if znode.stat.num_children == 0 {
+        return Ok(counter);
+    }
+    let (names, _) = if_exists(client.get_children(&znode.path, false).await)?.unwrap_or_default();
+    Ok(if names.iter().any(|name| number_in(name).is_some()) { counter } else { 0 })
 }

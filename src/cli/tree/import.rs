@@ -1,11 +1,13 @@
 //! Makes a subtree equal to an exported text: [`Import::read`] checks the whole text,
 //! [`Import::compare`] finds the differences, and [`write()`] changes the tree.
 
+use std::collections::HashMap;
 use std::io::BufRead;
 
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::sysinfo::sysinfo;
 use znodefs::client::Client;
+use znodefs::subtree::counter::number_in;
 use znodefs::subtree::{Archive, Change, Entry, Existing, Plan, WriteError, Writer};
 use znodefs::{Acl, metadata, path};
 
@@ -14,7 +16,7 @@ use super::text::{self, SuspectedTypo, lines::LineError};
 use crate::cli::failure::Failure;
 
 /// Estimates of the bytes that a znode and an entry of its ACL take, without their text.
-const ZNODE_MEMORY: usize = 400;
+const ZNODE_MEMORY: usize = 500;
 const ACL_ENTRY_MEMORY: usize = 128;
 
 /// A checked text.
@@ -37,9 +39,10 @@ impl Import {
         let (mut memory, memory_max) = (0, memory_max());
         text::parse(input, length_max, |block, line| {
             let path = path::clean(&format!("{top}{}", block.path));
-            let entries = block.acl.as_ref().map_or(1, Vec::len);
-            memory += ZNODE_MEMORY + path.len() + block.acl_length + entries * ACL_ENTRY_MEMORY;
-            memory += block.typos.len() * (ZNODE_MEMORY + path.len());
+            let entries = block.acl.iter().flatten();
+            memory +=
+                entries.map(|it| ACL_ENTRY_MEMORY + it.scheme.len() + it.id.len()).sum::<usize>();
+            memory += (1 + block.typos.len()) * (ZNODE_MEMORY + path.len());
             if memory as u64 > memory_max {
                 return Err(format!(
                     "text too large: its paths and ACLs need more than {} MiB, half of the memory \
@@ -55,8 +58,8 @@ impl Import {
                 Some(acl) if metadata::is_link(&acl) => metadata::open_link(),
                 _ => Acl::open(),
             };
-            match archive.entries.insert(path, Entry { line, resets_acl, ..Entry::new(data, acl) })
-            {
+            let entry = Entry { line, resets_acl, counter: block.counter, ..Entry::new(data, acl) };
+            match archive.entries.insert(path, entry) {
                 Some(first) => Err(format!("line {} has this znode already", first.line)),
                 None => Ok(()),
             }
@@ -73,6 +76,7 @@ impl Import {
         if archive.entries.is_empty() {
             return Err(LineError { line: 1, reason: "the text has no znode".into() });
         }
+        continue_counters(&mut archive);
         Ok(Import { archive, typos })
     }
 
@@ -100,6 +104,22 @@ impl Import {
             checked.map_err(|reason| Failure::failed(format!("line {line}: {reason}")))?;
         }
         Ok(plan)
+    }
+}
+
+/// Makes new sequential znodes sort after those of the text, also if that has no counters.
+fn continue_counters(archive: &mut Archive<'_>) {
+    let mut next = HashMap::<String, i32>::new();
+    for path in archive.entries.keys() {
+        if let (Some(parent), Some(number)) = (path::parent(path), number_in(path::name(path))) {
+            let counter = next.entry(parent.into()).or_default();
+            *counter = (number + 1).max(*counter);
+        }
+    }
+    for (parent, counter) in next {
+        if let Some(entry) = archive.entries.get_mut(&parent) {
+            entry.counter = entry.counter.max(counter);
+        }
     }
 }
 

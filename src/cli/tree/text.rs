@@ -23,11 +23,6 @@ pub const END: &str = "end";
 /// The number of bytes in a line of base64, which has 76 characters then.
 const BASE64_LINE_BYTES: usize = 57;
 
-/// The encoded length of an ACL entry without its scheme and ID.
-const ACL_ENTRY_LENGTH: usize = 12;
-/// The longest request that `znoded` can be set to accept.
-const ACL_LENGTH_MAX: usize = 32 << 20;
-
 /// A znode in a text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Block {
@@ -36,8 +31,8 @@ pub struct Block {
     pub data: Option<Vec<u8>>,
     /// `None` in a text without ACLs.
     pub acl: Option<Vec<Acl>>,
-    /// The encoded length of its `acl` lines.
-    pub acl_length: usize,
+    /// The least number of its next sequential child.
+    pub counter: i32,
     /// With the numbers of their lines.
     pub typos: Vec<(usize, SuspectedTypo)>,
 }
@@ -67,6 +62,10 @@ pub fn format_block(path: &str, data: Option<&[u8]>, acl: Option<&[Acl]>) -> Vec
     lines.extend(format_acl(acl.filter(|acl| !is_open(acl)).unwrap_or_default()));
     lines.extend(format_data(data));
     lines
+}
+
+pub fn format_counter(counter: i32) -> Option<String> {
+    (counter > 0).then(|| format!("  counter {counter}"))
 }
 
 pub fn format_acl(acl: &[Acl]) -> Vec<String> {
@@ -120,9 +119,18 @@ pub fn parse(
         _ => return Err(lines.error(format!("expected '{HEADER}', as 'znode export' prints"))),
     };
     let mut current: Option<(Block, usize)> = None;
+    let mut acl_length = 0;
     while let Some(line) = lines.next_line()? {
         let line = line.trim_start();
         let (keyword, rest) = line.split_once(' ').unwrap_or((line, ""));
+        match keyword {
+            "znode" => acl_length = 0,
+            "acl" => acl_length += line.len(),
+            _ => {}
+        }
+        if acl_length > lines.length_max() {
+            return Err(lines.error(format!("ACL too large: client limit {length_max} bytes")));
+        }
         if matches!(keyword, "znode" | END)
             && let Some((mut block, line)) = current.take()
         {
@@ -192,15 +200,16 @@ fn add_to_block(
             if entry.check_hash().is_err() {
                 block.typos.push((line, SuspectedTypo::Hash(entry.clone())));
             }
-            block.acl_length += ACL_ENTRY_LENGTH + entry.scheme.len() + entry.id.len();
-            if block.acl_length > ACL_LENGTH_MAX {
-                return Err(format!("ACL too large: limit {ACL_LENGTH_MAX} bytes"));
-            }
             block.acl.as_mut().ok_or("ACL in a text whose first line excludes them")?.push(entry);
             return Ok(());
         }
+        "counter" => {
+            let counter = text.trim().parse().ok().filter(|counter| *counter >= 0);
+            block.counter = counter.ok_or("invalid counter: expected a number from 0")?;
+            return Ok(());
+        }
         other => {
-            let expected = "expected znode, acl, line, data, base64 or end";
+            let expected = "expected znode, acl, line, data, base64, counter or end";
             return Err(format!("unknown keyword '{}': {expected}", foreign(other)));
         }
     };

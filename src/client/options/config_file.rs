@@ -1,7 +1,5 @@
 //! The file `client.conf`: the servers of an ensemble, and the identity that a host has there.
 
-use std::fs::File;
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use super::credential::Credential;
@@ -12,9 +10,6 @@ use crate::{ConnectString, escape, text_file};
 pub const CONFIG_DEFAULT: &str = "/etc/znodefs/client.conf";
 /// The environment variable that names another file. If it is empty, no file is read.
 pub const CONFIG_VARIABLE: &str = "ZNODE_CONFIG";
-
-/// In bytes.
-const LENGTH_MAX: u64 = 64 << 10;
 
 /// The contents of a `client.conf`. The default is that of a host without the file.
 #[derive(Clone, Debug, Default)]

@@ -96,6 +96,11 @@ impl ImportCommand {
         for path in &plan.rules {
             print_message(&format!("{path}: has a rule, so it is not deleted"));
         }
+        for path in &plan.reset_counters {
+            print_message(&format!(
+                "{path}: the counter is too high to restore, so new sequential names can sort first"
+            ));
+        }
         if let Err(refusal) = plan.check_access() {
             print_message(&format!("the import would be refused: {refusal}"));
         } else {

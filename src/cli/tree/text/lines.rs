@@ -29,6 +29,11 @@ impl<R: BufRead> Lines<R> {
         Lines { input, length_max, number: 0, utf16: None }
     }
 
+    /// Returns the length of the longest text that can stand for a value.
+    pub fn length_max(&self) -> usize {
+        self.length_max
+    }
+
     /// Returns the number of the last line read, from 1.
     pub fn number(&self) -> usize {
         self.number.max(1)

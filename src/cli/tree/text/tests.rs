@@ -30,8 +30,12 @@ fn blocks() -> impl Strategy<Value = Vec<Block>> {
     });
     let acl = prop_oneof![Just(Acl::open()), prop::collection::vec(entry, 1..3)];
     let block = ("/|(/[ \"#a\\\\\u{a0}é]{1,4}){1,3}", prop::option::of(data), acl);
-    let block =
-        block.prop_map(|(path, data, acl)| Block { path, data, acl: Some(acl), typos: Vec::new() });
+    let block = block.prop_map(|(path, data, acl)| Block {
+        path,
+        data,
+        acl: Some(acl),
+        ..Block::default()
+    });
     prop::collection::vec(block, 0..5)
 }
 

@@ -125,7 +125,7 @@ export function transfer(path, { czxid }, verb) {
   const about =
     `${moves ? "Copies the subtree, and then deletes it. It must have no" : "Copies the subtree without its"} ` +
     "ephemeral znodes. Data, rules and ACLs are kept, except that a rule above the new path replaces ACLs. Versions " +
-    "and counters start again, and containers and TTL znodes become persistent.";
+    "start again, and containers and TTL znodes become persistent.";
   show(`${verb} ${path}`, verb, [h("label", {}, "New path", target), h("p", "note", about)], async (accepted) => {
     return address(await call("copy", { path, czxid, target: target.value, moves, accepted }));
   });
