@@ -77,8 +77,11 @@ spec:
             - name: ZOO_BUNDLE
               value: /bundles/$(POD).znodefs-members.$(NAMESPACE).svc.cluster.local.bundle
             # The probes use the port for metrics. The admin server would show the sessions to every pod.
+            # Prometheus may have a public address, as with IPv6.
             - name: ZOO_CFG_EXTRA
-              value: metricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider
+              value: >-
+                metricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider
+                metricsProvider.httpHost=0.0.0.0
             # For kubectl exec POD -- znode COMMAND.
             - name: ZNODE_CONFIG
               value: /data/etc/znodefs/client.conf

@@ -85,8 +85,9 @@ spec:
             - name: ZOO_DATA_LOG_DIR
               value: /data
             # At the start, DNS may lack the pod's name or return its previous address.
+            # Pods may have public addresses, as with IPv6.
             - name: ZOO_CFG_EXTRA
-              value: quorumListenOnAllIPs=true quorum.secretFile=/dev/shm/quorum
+              value: quorumListenOnAllIPs=true clientPortAddress=0.0.0.0 quorum.secretFile=/dev/shm/quorum
           ports:
             - { name: client, containerPort: 2181 }
             - { name: quorum, containerPort: 2888 }

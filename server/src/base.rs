@@ -6,4 +6,5 @@ pub(crate) mod clock;
 pub(crate) mod distribution;
 pub(crate) mod environment;
 pub(crate) mod mailbox;
+pub(crate) mod resolver;
 pub(crate) mod runtime;

@@ -22,12 +22,11 @@ use crate::tools::{self, Tool, ToolError};
 
 const EXAMPLES: &str = "\
 Examples:
-  znoded --standalone /var/lib/znodefs        run one replica on 127.0.0.1:2181
-  znoded --standalone ./data --listen 127.0.0.1:0
-                                              pick a free port and log it
+  znoded --standalone /var/lib/znodefs        run one replica on 127.0.0.1:2181, for you and root
+  znoded --standalone ./data --port 0         pick a free port and log it
   znoded /etc/znodefs/zoo.cfg                 run a replica from a configuration file
 
-A minimal zoo.cfg for one replica:
+A minimal zoo.cfg for one replica, which admits everyone in private networks:
   dataDir=/var/lib/znodefs
   clientPort=2181
 
@@ -71,7 +70,11 @@ struct Arguments {
     #[arg(long, value_name = "DIR", conflicts_with = "file")]
     standalone: Option<PathBuf>,
 
-    /// Address for clients; port 0 picks a free port [default: 127.0.0.1:2181]
+    /// Port on 127.0.0.1 for programs of your own user and root; 0 picks a free one
+    #[arg(long, value_name = "PORT", default_value_t = 2181, conflicts_with_all = ["file", "listen"])]
+    port: u16,
+
+    /// Serve all users and machines that reach this address instead
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "file")]
     listen: Option<String>,
 
@@ -206,9 +209,10 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 fn configuration(arguments: &Arguments) -> Result<ServerConfig, Failure> {
     if let Some(directory) = &arguments.standalone {
-        let listen = arguments.listen.as_deref().unwrap_or("127.0.0.1:2181");
-        let address = listen_address(listen)?;
-        return Ok(ServerConfig::standalone(directory, address));
+        return Ok(match &arguments.listen {
+            Some(listen) => ServerConfig::standalone(directory, listen_address(listen)?),
+            None => ServerConfig::private(directory, arguments.port),
+        });
     }
     // clap requires one of the two.
     let file = arguments.file.clone().unwrap_or_default();

@@ -23,10 +23,11 @@ use znodefs::properties::{self, FileLine, Property, SyntaxError};
 use znodefs::text_file;
 use znodefs::wire::FRAME_LENGTH_MAX_DEFAULT;
 
-use client_tls::{ClientTlsConfig, PortSecurity};
+use client_tls::{ClientAuth, ClientTlsConfig, PortSecurity};
 use tls::QuorumTlsConfig;
-use znodefs::wire::membership::{HostPort, Member};
+use znodefs::wire::membership::{HostPort, Member, is_any_address};
 use znodefs_core::authentication::AuthenticationSettings;
+use znodefs_core::scheme::SchemeSet;
 use znodefs_core::zab::ServerId;
 
 use audit::AuditTarget;
@@ -44,9 +45,19 @@ pub struct ServerConfig {
     /// Address for clients (`clientPortAddress`, `clientPort`). Port 0 picks a free port; `0.0.0.0`
     /// means all addresses, including IPv6.
     pub client_address: SocketAddr,
-    /// The only user ID, besides root, that may connect; `None` admits everyone. Requires a
-    /// loopback address.
+    /// The only user ID, besides root, that may connect; `None` admits everyone
+    /// (`clientPortOwnerOnly`). Requires a loopback address of IPv4.
     pub only_user: Option<u32>,
+    /// The addresses for clients that the configuration names, which no gate guards. Port 0 stands
+    /// for every port but `secureClientPort`.
+    pub written_client_addresses: Vec<HostPort>,
+    /// Whether it names the address of `secureClientPort`.
+    pub is_secure_address_written: bool,
+    /// Whether it names the address for Prometheus.
+    pub is_metrics_address_written: bool,
+    /// Whether the admin server answers other machines only about its health
+    /// (`admin.probesOnAllIPs`).
+    pub admin_has_only_remote_probes: bool,
     /// Host name for `client_address`, resolved at startup; until then `client_address` holds
     /// loopback.
     pub client_host: Option<String>,
@@ -238,11 +249,23 @@ impl ServerConfig {
         ServerConfig {
             data_dir: data_dir.into(),
             client_address,
+            written_client_addresses: vec![HostPort {
+                host: client_address.ip().to_string(),
+                port: 0,
+            }],
             session_timeout_min: tick * 2,
             session_timeout_max: tick * 20,
             tick,
             extended_types: true,
             ..ServerConfig::zookeeper_defaults()
+        }
+    }
+
+    /// Like [`ServerConfig::standalone`], on loopback, for programs of this user and root only.
+    pub fn private(data_dir: impl Into<PathBuf>, port: u16) -> ServerConfig {
+        ServerConfig {
+            only_user: Some(nix::unistd::geteuid().as_raw()),
+            ..ServerConfig::standalone(data_dir, (Ipv4Addr::LOCALHOST, port).into())
         }
     }
 
@@ -255,6 +278,10 @@ impl ServerConfig {
             create_data_dir: true,
             client_address: SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
             only_user: None,
+            written_client_addresses: Vec::new(),
+            is_secure_address_written: false,
+            is_metrics_address_written: false,
+            admin_has_only_remote_probes: false,
             client_host: None,
             server_id: ServerId(0),
             members: Vec::new(),
@@ -353,6 +380,28 @@ impl ServerConfig {
     /// Returns whether the client port uses TLS.
     pub(crate) fn client_port_security(&self) -> PortSecurity {
         self.client_tls.as_ref().map(|tls| tls.client_port).unwrap_or_default()
+    }
+
+    /// Returns whether every client of a port must have a certificate, or log in as a known user.
+    pub(crate) fn asks_clients_for_proof(&self, security: PortSecurity) -> bool {
+        let client_auth = self.client_tls.as_ref().map(|tls| &tls.client_auth);
+        let is_forged_easily = |schemes: SchemeSet| {
+            ["world", "ip", "digest", "ensemble"].iter().any(|scheme| schemes.contains(scheme))
+        };
+        security == PortSecurity::Tls && matches!(client_auth, Some(ClientAuth::Required(_)))
+            || self.authentication.required.is_some_and(|schemes| !is_forged_easily(schemes))
+    }
+
+    /// Returns whether the configuration says that a port for clients listens on `address`. A stored
+    /// server line may have opened more than the file does.
+    pub(crate) fn names_client_address(&self, address: SocketAddr, security: PortSecurity) -> bool {
+        if security == PortSecurity::Tls {
+            return self.is_secure_address_written;
+        }
+        self.written_client_addresses.iter().any(|HostPort { host, port }| {
+            [0, address.port()].contains(port)
+                && (is_any_address(host) || !address.ip().is_unspecified())
+        })
     }
 
     /// Returns the ports without and with TLS as ZooKeeper shows them: -1 for none.

@@ -44,7 +44,7 @@ pub enum StartError {
     Outvoted { path: PathBuf },
     #[error(
         "cannot listen on {address}: the port is in use by another process; stop that process, or choose \
-         another port (clientPort or secureClientPort in the configuration, --listen on the command line)"
+         another port (clientPort or secureClientPort in the configuration, --port or --listen on the command line)"
     )]
     PortInUse { address: SocketAddr },
     #[error("cannot listen on {address}: {source}")]

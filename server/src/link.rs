@@ -15,7 +15,6 @@ mod listening;
 pub(crate) mod message;
 mod peer_connection;
 pub(crate) mod quorum_port;
-mod resolver;
 mod sightings;
 
 use std::collections::HashMap;
@@ -37,8 +36,9 @@ pub(crate) use handshake::{EnsembleId, ServerId};
 use instances::Instances;
 pub(crate) use listening::Listening;
 use peer_connection::{Received, SendQueue};
-pub(crate) use resolver::Resolver;
 
+use crate::base::resolver::Resolver;
+use crate::security::gate::Gate;
 use crate::security::revoked::RevokedKeys;
 use crate::security::tls::QuorumTls;
 
@@ -97,6 +97,8 @@ pub(crate) struct LinkOptions {
     /// This replica's addresses, `HOST:PORT`, from its server line.
     pub own_addresses: Vec<String>,
     pub resolver: Resolver,
+    /// Keeps strangers out; `None` if peers prove their identity, or the port was opened to all.
+    pub gate: Option<Arc<Gate>>,
 }
 
 /// The links of a replica on one port. Dropping it closes them.

@@ -18,6 +18,7 @@ use tracing::{debug, warn};
 
 use crate::base::address::bind;
 use crate::config::client_tls::PortSecurity;
+use crate::security::gate::Port;
 use crate::shared::SharedState;
 use crate::shared::registry::Refusal;
 
@@ -48,12 +49,19 @@ pub(crate) fn move_client_port(address: SocketAddr, shared: &Arc<SharedState>) -
 
 /// Accepts clients until the task is aborted.
 async fn accept(listener: Arc<TcpListener>, security: PortSecurity, shared: Arc<SharedState>) {
+    let config = &shared.config;
+    let is_opened =
+        listener.local_addr().is_ok_and(|own| config.names_client_address(own, security));
+    let is_guarded = !is_opened && !config.asks_clients_for_proof(security);
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
                 // On a dual-stack port, IPv4 clients have IPv4-mapped addresses.
                 let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
                 match shared.config.only_user {
+                    None if is_guarded && !shared.gate.knows(peer.ip()) => {
+                        tokio::spawn(admit_member(Arc::clone(&shared), stream, security, peer));
+                    }
                     None => admit(&shared, stream, security, peer).await,
                     Some(user) => {
                         let shared = Arc::clone(&shared);
@@ -70,6 +78,22 @@ async fn accept(listener: Arc<TcpListener>, security: PortSecurity, shared: Arc<
     }
 }
 
+/// Admits a client at a public address if a member has that, and closes other connections without
+/// reading anything.
+async fn admit_member(
+    shared: Arc<SharedState>,
+    stream: TcpStream,
+    security: PortSecurity,
+    peer: SocketAddr,
+) {
+    if shared.gate.admits(peer.ip()).await {
+        return admit(&shared, stream, security, peer).await;
+    }
+    let port = if security == PortSecurity::Tls { Port::SecureClients } else { Port::Clients };
+    shared.gate.refuse(port, peer.ip());
+    shared.metrics.connections_rejected.add(1);
+}
+
 /// Admits a client that runs as `user` or root, and closes other connections without reading
 /// anything.
 async fn admit_user(
@@ -79,9 +103,15 @@ async fn admit_user(
     peer: SocketAddr,
     user: u32,
 ) {
-    match peer_user::is_user(&stream, user).await {
-        Ok(true) => admit(&shared, stream, security, peer).await,
-        Ok(false) => debug!(client = %peer, user, "rejected connection of another user"),
+    match peer_user::user_of(&stream).await {
+        Ok(Some(found)) if found == user || found == 0 => {
+            admit(&shared, stream, security, peer).await
+        }
+        Ok(None) => debug!(client = %peer, "disconnected"),
+        Ok(Some(_)) => shared.warn_limited(
+            "refused a client of another user (to admit all users: clientPortOwnerOnly=false in \
+             zoo.cfg, --listen 127.0.0.1:PORT on the command line, or znode demo --all-users)",
+        ),
         Err(error) => {
             warn!(client = %peer, %error, "rejected connection: cannot determine its user")
         }

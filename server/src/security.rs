@@ -1,6 +1,7 @@
 //! Proofs of identity: TLS for clients and between replicas, SASL for clients, and the reloading of
-//! their files. `net` and `link` own the connections, and `znodefs_core` checks ACLs.
+//! their files; and the gate of the ports that ask for none. `net` and `link` own the connections, and `znodefs_core` checks ACLs.
 
+pub(crate) mod gate;
 mod reload;
 pub(crate) mod revoked;
 pub(crate) mod sasl;

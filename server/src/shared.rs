@@ -29,6 +29,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 use znodefs::program::log::Limiter;
+use znodefs::wire::membership::Member;
 use znodefs_core::authentication::FailedAttempts;
 use znodefs_core::zab::ServerId;
 
@@ -36,6 +37,7 @@ use crate::base::clock::Clock;
 use crate::base::mailbox::Mailbox;
 use crate::config::ServerConfig;
 use crate::persistence::history::Extent;
+use crate::security::gate::Gate;
 use crate::security::sasl::ReloadedUsers;
 use crate::security::tls::clients::ClientPortTls;
 use crate::security::tls::health::CertificateHealth;
@@ -68,6 +70,8 @@ pub struct SharedState {
     pub client_sockets: Arc<Semaphore>,
     /// The ports on which clients are accepted.
     pub listeners: Listeners,
+    /// Keeps strangers from the ports that ask for no proof of identity.
+    pub(crate) gate: Arc<Gate>,
     /// TLS for clients; `None` without it.
     pub client_tls: Option<ClientPortTls>,
     /// What the last check of this replica's certificates has found.
@@ -127,6 +131,7 @@ impl SharedState {
             disk_tasks: TaskTracker::new(),
             client_sockets: Arc::new(Semaphore::new(config.client_sockets_max)),
             listeners: Listeners::default(),
+            gate: Arc::default(),
             client_tls: None,
             certificates: Mutex::default(),
             reachability: Mutex::default(),
@@ -150,6 +155,13 @@ impl SharedState {
             clock,
             config,
         }
+    }
+
+    /// Admits the addresses of these members, and of those in the configuration file.
+    pub(crate) fn note_members<'a>(&'a self, members: impl IntoIterator<Item = &'a Member>) {
+        let lines = members.into_iter().chain(&self.config.members);
+        let hosts = lines.flat_map(|member| &member.addresses).map(|(host, ..)| host.clone());
+        self.gate.set_members(hosts.collect());
     }
 
     /// Records a wrong password, which delays further attempts from the same address.

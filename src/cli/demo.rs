@@ -41,6 +41,8 @@ pub struct Demo {
     /// The directory of `znoded` and `znode-mount`.
     programs: PathBuf,
     ports: Ports,
+    /// Whether all users of the machine may connect.
+    is_open: bool,
     /// In the order of their start.
     processes: Vec<Process>,
 }
@@ -53,7 +55,7 @@ struct Process {
 
 impl Demo {
     /// Checks the programs, the directory and the ports. Starts nothing.
-    pub fn prepare(directory: &Path, ports: Ports) -> Result<Demo, Failure> {
+    pub fn prepare(directory: &Path, ports: Ports, is_open: bool) -> Result<Demo, Failure> {
         let programs = find_programs()?;
         let directory = Directory::claim(directory)?;
         for port in ports.all() {
@@ -63,7 +65,7 @@ impl Demo {
                 ))
             })?;
         }
-        Ok(Demo { directory, programs, ports, processes: Vec::new() })
+        Ok(Demo { directory, programs, ports, is_open, processes: Vec::new() })
     }
 
     pub fn servers(&self) -> String {
@@ -75,6 +77,7 @@ impl Demo {
     pub async fn start(&mut self) -> Result<(), Failure> {
         let environment = files::environment(self.directory.path(), &self.programs, self.ports);
         self.directory.write("env", &environment)?;
+        self.directory.write_private(files::QUORUM_SECRET, &(files::password()? + "\n"))?;
         let superuser = Superuser::generate()?;
         self.directory.write_private(files::ADMIN_SECRET, &superuser.credential())?;
         self.directory
@@ -100,8 +103,10 @@ impl Demo {
             let configuration = format!("{name}.cfg");
             self.directory.create(&name)?;
             self.directory.write(&format!("{name}/myid"), &format!("{id}\n"))?;
-            self.directory
-                .write(&configuration, &files::configuration(id, self.ports, superuser))?;
+            self.directory.write(
+                &configuration,
+                &files::configuration(id, self.ports, superuser, self.is_open),
+            )?;
             let pid = self.spawn(&name, "znoded", &[&configuration])?;
             self.directory.write(&format!("{name}.pid"), &format!("{pid}\n"))?;
         }

@@ -49,8 +49,7 @@ pub(crate) enum MountSource {
     Embedded {
         /// The data directory as given.
         directory: PathBuf,
-        /// The address on which the embedded replica serves other clients (`--listen`).
-        listen: Option<SocketAddr>,
+        listen: Listen,
     },
 }
 
@@ -63,10 +62,19 @@ pub(crate) enum EarlyExit {
     Usage(String),
 }
 
+/// Where an embedded replica listens, and for whom. Port 0 chooses a free port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Listen {
+    /// On loopback, for programs of this user and root. Without a port, on 2181 or, if that is in
+    /// use, a free one.
+    Private(Option<u16>),
+    Open(SocketAddr),
+}
+
 const USAGE: &str = "\
 znode-mount [OPTIONS] HOST:PORT[,HOST:PORT...][/CHROOT] MOUNTPOINT
        znode-mount [OPTIONS] [/PATH/client.conf] MOUNTPOINT
-       znode-mount [OPTIONS] --embedded DIR [--listen ADDR:PORT] MOUNTPOINT
+       znode-mount [OPTIONS] --embedded DIR [--port PORT] MOUNTPOINT
        mount -t znodefs [-o OPTIONS] HOST:PORT[,HOST:PORT...][/CHROOT] MOUNTPOINT";
 
 const OPERANDS: &str =
@@ -156,8 +164,17 @@ struct MountArguments {
     #[arg(long, value_name = "DIR", help_heading = "Embedded replica")]
     embedded: Option<PathBuf>,
 
-    /// Serve the embedded replica to all clients on ADDR:PORT; port 0 chooses a free port
-    /// [default: 127.0.0.1:2181, for programs of your own user and root]
+    /// Its port on 127.0.0.1, for programs of your own user and root; 0 chooses a free port
+    /// [default: 2181, or a free one]
+    #[arg(
+        long,
+        requires = "embedded",
+        conflicts_with = "listen",
+        help_heading = "Embedded replica"
+    )]
+    port: Option<u16>,
+
+    /// Serve the embedded replica to all users and machines on ADDR:PORT instead
     #[arg(
         long,
         value_name = "ADDR:PORT",
@@ -249,7 +266,8 @@ fn parse_mount(
     let (source, mountpoint) = match (read.embedded, read.operands.as_slice()) {
         (Some(directory), [mountpoint]) => {
             let listen = read.listen.as_deref().map(listen_address).transpose();
-            (MountSource::Embedded { directory, listen: listen.map_err(usage)? }, mountpoint)
+            let listen = listen.map_err(usage)?.map_or(Listen::Private(read.port), Listen::Open);
+            (MountSource::Embedded { directory, listen }, mountpoint)
         }
         (Some(_), _) => {
             return Err(usage(String::from(
@@ -400,7 +418,7 @@ mod tests {
         match invocation.source {
             MountSource::Embedded { directory, listen } => {
                 assert_eq!(directory, Path::new("data"));
-                assert_eq!(listen, None, "private unless it is opened");
+                assert_eq!(listen, Listen::Private(None), "private unless it is opened");
             }
             MountSource::Servers(_) => panic!("--embedded was given"),
         }
@@ -453,6 +471,6 @@ mod tests {
         let MountSource::Embedded { listen, .. } = invocation.source else {
             panic!("not embedded")
         };
-        assert_eq!(listen, Some(([127, 0, 0, 1], 7).into()));
+        assert_eq!(listen, Listen::Open(([127, 0, 0, 1], 7).into()));
     }
 }

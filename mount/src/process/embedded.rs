@@ -1,11 +1,13 @@
 //! A replica in the mount process, for trees without other servers. Serves only the mounting user
 //! and root unless `--listen` is given.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Context, Result};
 use znodefs_server::{Server, ServerConfig, StartError};
+
+use super::cli::Listen;
 
 /// ZooKeeper's default port.
 const USUAL_PORT: u16 = 2181;
@@ -17,22 +19,16 @@ pub(crate) struct EmbeddedReplica {
 }
 
 impl EmbeddedReplica {
-    /// Starts a standalone replica with its data in `directory`, which is created if missing. With
-    /// `listen` it serves all clients on that address; port 0 chooses a free port. Otherwise it
-    /// listens on loopback for programs of this user and root, on port 2181 or, if that is in use,
-    /// a free port.
-    pub(crate) async fn start(
-        directory: &Path,
-        listen: Option<SocketAddr>,
-    ) -> Result<EmbeddedReplica> {
-        let private = |port| ServerConfig {
-            only_user: Some(nix::unistd::geteuid().as_raw()),
-            ..ServerConfig::standalone(directory, (Ipv4Addr::LOCALHOST, port).into())
-        };
+    /// Starts a standalone replica with its data in `directory`, which is created if missing.
+    pub(crate) async fn start(directory: &Path, listen: Listen) -> Result<EmbeddedReplica> {
+        let private = |port| Server::start(ServerConfig::private(directory, port));
         let started = match listen {
-            Some(address) => Server::start(ServerConfig::standalone(directory, address)).await,
-            None => match Server::start(private(USUAL_PORT)).await {
-                Err(StartError::PortInUse { .. }) => Server::start(private(0)).await,
+            Listen::Open(address) => {
+                Server::start(ServerConfig::standalone(directory, address)).await
+            }
+            Listen::Private(Some(port)) => private(port).await,
+            Listen::Private(None) => match private(USUAL_PORT).await {
+                Err(StartError::PortInUse { .. }) => private(0).await,
                 started => started,
             },
         };

@@ -15,7 +15,7 @@ use znodefs::client::ConnectString;
 use znodefs::program::service_manager;
 
 use super::channel::Channel;
-use super::cli::{Access, MountSource};
+use super::cli::{Access, Listen, MountSource};
 use super::embedded::EmbeddedReplica;
 use super::fence_files::FenceFiles;
 use super::guard::Guard;
@@ -192,7 +192,9 @@ impl<'a> RunningMount<'a> {
             let command =
                 if nix::unistd::geteuid().is_root() { "umount" } else { "fusermount3 -u" };
             let clients = match &self.plan.invocation.source {
-                MountSource::Embedded { listen: None, .. } => " for you and root only",
+                MountSource::Embedded { listen: Listen::Private(_), .. } => {
+                    " for you and root only"
+                }
                 _ => "",
             };
             text.push_str(&format!(

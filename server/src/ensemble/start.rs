@@ -38,7 +38,7 @@ use crate::ensemble::{CoreResult, recovery};
 use crate::error::StartError;
 use crate::link::message::{ElectionMessage, FRAME_LENGTH_MAX};
 use crate::link::quorum_port::QuorumPort;
-use crate::link::{LinkOptions, LinkSet, Plane, Resolver};
+use crate::link::{LinkOptions, LinkSet, Plane};
 use crate::monitoring::reachability;
 use crate::persistence::files::optional::{IMPORTED_SESSIONS, WRITE_TIMES};
 use crate::persistence::{Disks, EnsembleId, Storage};
@@ -239,6 +239,7 @@ pub(crate) async fn start(
     ended: impl FnOnce(CoreResult) + Send + 'static,
 ) -> Result<JoinHandle<()>, StartError> {
     let core = OwnRuntime::new(&mut Builder::new_current_thread())?;
+    shared.note_members(&membership::members_of(&recovered.membership.committed));
     let ports = match own_member(&shared.config, &recovered.membership)? {
         Some(own) => {
             let options = PortOptions {
@@ -420,7 +421,8 @@ async fn open_ports(
     let PortOptions { ensemble_id, instance, tls, core } = port_options;
     let own_addresses: Vec<String> =
         own.addresses.iter().map(|(host, quorum, _)| format_address(host, *quorum)).collect();
-    let resolver = Resolver::default();
+    let asks_for_proof = tls.as_ref().is_some_and(|tls| !tls.accepts_plaintext);
+    let is_guarded = !asks_for_proof && !shared.config.quorum_listen_on_all_ips;
     let options = |plane, unsent_bytes_max| LinkOptions {
         own_id: own.server_id,
         plane,
@@ -431,7 +433,8 @@ async fn open_ports(
         tls: tls.clone(),
         revoked: shared.database.revoked.get().cloned(),
         own_addresses: own_addresses.clone(),
-        resolver: resolver.clone(),
+        resolver: shared.gate.resolver.clone(),
+        gate: is_guarded.then(|| Arc::clone(&shared.gate)),
     };
     let server_id = own.server_id;
     let error = |(address, source)| StartError::QuorumListen { address, server_id, source };

@@ -27,6 +27,7 @@ use super::handshake::{self, EnsembleId, HandshakeError, Hello, IncomingProtocol
 use super::peer_connection::SendQueue;
 use super::sightings::{Running, Sighting, Sightings};
 use super::{LinkOptions, Resolver};
+use crate::security::gate::{Gate, Port};
 use crate::security::tls::{QuorumTls, verify};
 
 /// Time limit for a connection and its handshake.
@@ -405,6 +406,13 @@ async fn accept_peer<H: Host>(
     established: InUse,
 ) {
     let endpoint = host.endpoint();
+    if let Some(gate) = &endpoint.options.gate
+        && !gate.admits(address.ip()).await
+    {
+        // Only the deadline can fail.
+        let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, refuse(gate, stream, address)).await;
+        return;
+    }
     let members = host.members();
     let reject_if = |hello: &Hello| {
         let reason = host.rejection_reason(hello);
@@ -425,6 +433,17 @@ async fn accept_peer<H: Host>(
             let address = address.ip().to_canonical();
             endpoint.warn_limited(&format!("rejected a connection from peer {address}: {error}"));
         }
+    }
+}
+
+/// Tells a stranger why it is refused, unless it only probes the port.
+async fn refuse(gate: &Gate, stream: TcpStream, address: SocketAddr) {
+    if IncomingProtocol::detect(&stream).await.is_ok() {
+        let reason = gate.refuse(Port::Peers, address.ip());
+        let mut stream = Transport::new(stream);
+        // Always an error, which the gate has logged.
+        let _ = handshake::reject(&mut stream, HandshakeError::Rejected(reason)).await;
+        linger(stream).await;
     }
 }
 

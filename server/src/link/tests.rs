@@ -32,6 +32,7 @@ pub(super) fn options(id: u32, tls: Option<Arc<QuorumTls>>) -> LinkOptions {
         tls,
         own_addresses: Vec::new(),
         resolver: Default::default(),
+        gate: None,
         revoked: None,
     }
 }

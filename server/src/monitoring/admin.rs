@@ -8,7 +8,7 @@ mod commands;
 mod snapshot;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -25,6 +25,7 @@ use znodefs::program::metrics;
 use znodefs::program::newcomers::InUse;
 
 use crate::monitoring::four_letter_word;
+use crate::security::gate::Port;
 use crate::shared::SharedState;
 use crate::shared::status::ReplicaRole;
 
@@ -85,6 +86,11 @@ impl Admin {
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return failure(StatusCode::METHOD_NOT_ALLOWED, &path, "only GET is allowed");
         }
+        if !["/live", "/ready"].contains(&path.as_str())
+            && let Some(reason) = self.refusal(peer.ip().to_canonical()).await
+        {
+            return failure(StatusCode::FORBIDDEN, &path, &reason);
+        }
         match path.as_str() {
             "/metrics" => text_response(
                 StatusCode::OK,
@@ -123,6 +129,23 @@ impl Admin {
                 Some(name) => self.command(name).await,
                 None => failure(StatusCode::NOT_FOUND, path, "see /commands"),
             },
+        }
+    }
+
+    /// Returns why an address gets only the probes.
+    async fn refusal(&self, address: IpAddr) -> Option<String> {
+        let SharedState { config, gate, .. } = &*self.shared;
+        match self.offer {
+            HttpRoutes::Everything => {
+                let reason = "the admin server answers only on loopback (to admit every address, \
+                              set admin.serverAddress=0.0.0.0)";
+                (config.admin_has_only_remote_probes && !address.is_loopback())
+                    .then(|| reason.into())
+            }
+            HttpRoutes::Metrics => {
+                let is_admitted = config.is_metrics_address_written || gate.admits(address).await;
+                (!is_admitted).then(|| gate.refuse(Port::Metrics, address))
+            }
         }
     }
 

@@ -203,7 +203,8 @@ fn tree_warning(bytes: f64, bytes_max: f64) -> Option<String> {
 pub(super) fn warning_lines(shared: &SharedState, status: &ReplicaStatus) -> String {
     let is_full = status.disk_full && status.waiting.is_none();
     let certificates = shared.certificates.lock().warning(shared.clock.wall_ms());
-    let network = shared.reachability.lock().warning();
+    let network = [shared.reachability.lock().warning(), shared.gate.warning()];
+    let network = network.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"));
     let disk = is_full.then(|| format!("{DISK_FULL}; writes and new sessions need free space"));
     let disk = shared.lost_files.lock().clone().or(disk);
     let tree_bytes = shared.database.tree.read().size();

@@ -10,13 +10,15 @@ use tokio::net::TcpStream;
 /// The code of the state ESTABLISHED in this table.
 const ESTABLISHED: &str = "01";
 
-/// Returns whether the peer of a connection runs as `user` or root. Fails if the kernel's tables
-/// cannot be read.
-pub(super) async fn is_user(stream: &TcpStream, user: u32) -> io::Result<bool> {
-    let (Ok(peer), Ok(own)) = (stream.peer_addr(), stream.local_addr()) else { return Ok(false) };
-    let owner = tokio::task::spawn_blocking(move || owner_of(peer, own)).await??;
+/// Returns the user of a connection's peer; `None` if that has disconnected. Fails if the kernel's
+/// tables cannot be read.
+pub(super) async fn user_of(stream: &TcpStream) -> io::Result<Option<u32>> {
+    let (Ok(peer), Ok(own)) = (stream.peer_addr(), stream.local_addr()) else { return Ok(None) };
+    // A reader of the table can miss a line while other sockets come and go.
+    let find = move || (0..3).find_map(|_| owner_of(peer, own).transpose()).transpose();
+    let owner = tokio::task::spawn_blocking(find).await??;
     // If the peer has disconnected, the addresses may already belong to another process.
-    Ok(stream.peer_addr().is_ok() && owner.is_some_and(|owner| owner == user || owner == 0))
+    Ok(owner.filter(|_| stream.peer_addr().is_ok()))
 }
 
 /// Returns the owner of the socket bound to `local` and connected to `remote`.
@@ -51,8 +53,10 @@ fn owner_in(line: &str, local: (Ipv4Addr, u16), remote: (Ipv4Addr, u16)) -> Opti
         return None;
     }
     let owner = fields.nth(3)?.parse().ok()?;
-    // Sockets that no process has open are listed with owner 0.
-    (owner != 0 || state == ESTABLISHED).then_some(owner)
+    // Sockets that no process has open are listed with owner 0 and inode 0. One that has only shut
+    // down its sending side, as `nc -N` does, is still open.
+    let is_open = state == ESTABLISHED || fields.nth(1).is_some_and(|inode| inode != "0");
+    (owner != 0 || is_open).then_some(owner)
 }
 
 /// Returns whether a field contains this address, which may be IPv4-mapped.
@@ -84,7 +88,9 @@ mod tests {
         assert_eq!(owner(&line("0200007F", "01", 1000)), None);
         assert_eq!(owner(&line("0100007F", "01", 0)), Some(0));
         assert_eq!(owner(&line("0100007F", "05", 1000)), Some(1000));
-        assert_eq!(owner(&line("0100007F", "05", 0)), None, "closed by its process");
+        assert_eq!(owner(&line("0100007F", "05", 0)), Some(0), "half closed");
+        let orphan = line("0100007F", "05", 0).replace("26206", "0");
+        assert_eq!(owner(&orphan), None, "closed by its process");
         let mapped =
             line("0100007F", "01", 7).replace("0100007F", "0000000000000000FFFF00000100007F");
         assert_eq!(owner(&mapped), Some(7));
@@ -106,8 +112,7 @@ mod tests {
             };
             let client = TcpStream::connect(target).await.unwrap();
             let (accepted, _) = listener.accept().await.unwrap();
-            assert!(is_user(&accepted, own).await.unwrap(), "mapped: {mapped}");
-            assert_eq!(is_user(&accepted, own + 1).await.unwrap(), own == 0);
+            assert_eq!(user_of(&accepted).await.unwrap(), Some(own), "mapped: {mapped}");
             drop(client);
         }
     }

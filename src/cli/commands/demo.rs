@@ -25,7 +25,7 @@ The directory run of the tree is a lock area: mkdir a/run/job takes a lock that 
 
 DIR also has the configuration, data, log and PID of each replica, such as replica1.cfg. A replica
 that you kill stays down until the next start. znoded and znode-mount must be in the directory of
-znode. The replicas listen on 127.0.0.1, where every user of this machine can reach the tree.")]
+znode. The replicas listen on 127.0.0.1, for programs of your own user and root.")]
 pub struct DemoCommand {
     /// Directory for the mounts and the data: new, empty, or that of an earlier demo
     #[arg(value_name = "DIR", default_value = "znodefs-demo")]
@@ -34,12 +34,16 @@ pub struct DemoCommand {
     #[arg(long, value_name = "PORT", default_value_t = 21811)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(Ports::FIRST_MAX)))]
     port: u16,
+    /// Let every user of this machine read and change the whole tree through those ports
+    #[arg(long)]
+    all_users: bool,
 }
 
 impl DemoCommand {
     pub async fn run(self) -> Result<ExitCode, Failure> {
         let mut signals = Signals::catch()?;
-        let mut demo = Demo::prepare(&self.directory, Ports::starting_at(self.port))?;
+        let mut demo =
+            Demo::prepare(&self.directory, Ports::starting_at(self.port), self.all_users)?;
         let result = tokio::select! {
             Err(failure) = self.serve(&mut demo) => Err(failure),
             _ = signals.next_terminating() => Ok(ExitCode::SUCCESS),

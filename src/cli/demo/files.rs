@@ -56,16 +56,23 @@ impl Ports {
 pub const ADMIN_CONFIG: &str = "admin.conf";
 pub const ADMIN_SECRET: &str = "admin.secret";
 
+/// The file with the secret that keeps other users from posing as a replica.
+pub const QUORUM_SECRET: &str = "quorum.secret";
+
+pub fn password() -> Result<String, Failure> {
+    let mut random = [0; 16];
+    openssl::rand::rand_bytes(&mut random)
+        .map_err(|error| Failure::failed(format!("cannot generate a password: {error}")))?;
+    Ok(hex::encode(random))
+}
+
 pub struct Superuser {
     user_and_password: String,
 }
 
 impl Superuser {
     pub fn generate() -> Result<Superuser, Failure> {
-        let mut random = [0; 16];
-        openssl::rand::rand_bytes(&mut random)
-            .map_err(|error| Failure::failed(format!("cannot generate a password: {error}")))?;
-        Ok(Superuser { user_and_password: format!("super:{:032x}", u128::from_le_bytes(random)) })
+        Ok(Superuser { user_and_password: format!("super:{}", password()?) })
     }
 
     /// Returns the text of [`ADMIN_SECRET`].
@@ -85,10 +92,12 @@ pub fn replica_name(id: u16) -> String {
 }
 
 /// Returns the `zoo.cfg` of a replica that runs in the directory of the demo.
-pub fn configuration(id: u16, ports: Ports, superuser: &Superuser) -> String {
+pub fn configuration(id: u16, ports: Ports, superuser: &Superuser, is_open: bool) -> String {
     format!(
-        "dataDir={}\n4lw.commands.whitelist=*\nextendedTypesEnabled=true\nsuperDigest={}\n{}",
+        "dataDir={}\n4lw.commands.whitelist=*\nextendedTypesEnabled=true\nclientPortOwnerOnly={}\n\
+         quorum.secretFile={QUORUM_SECRET}\nsuperDigest={}\n{}",
         replica_name(id),
+        !is_open,
         digest_id(&superuser.user_and_password),
         REPLICAS.map(|member| ports.server_line(member)).concat()
     )
@@ -111,7 +120,7 @@ mod tests {
     #[test]
     fn the_replicas_use_each_port_once_up_to_the_highest() {
         let ports = Ports::starting_at(Ports::FIRST_MAX);
-        let text = configuration(1, ports, &Superuser::generate().unwrap());
+        let text = configuration(1, ports, &Superuser::generate().unwrap(), false);
         assert_eq!(ports.all(), 65527..=65535);
         for port in ports.all() {
             assert_eq!(text.matches(&format!(":{port}")).count(), 1, "{text}");

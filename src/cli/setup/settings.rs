@@ -110,7 +110,10 @@ pub fn is_packaged(text: &str) -> bool {
         ("clientPort", "2181"),
         ("clientPortAddress", "127.0.0.1"),
     ];
-    replica_settings(text).iter().map(|one| (&*one.key, &*one.value)).eq(packaged)
+    let settings = replica_settings(text);
+    let pairs = settings.iter().map(|one| (&*one.key, &*one.value));
+    // The file of 0.11 lacks this line, and an upgrade keeps that file.
+    pairs.filter(|(key, _)| *key != "clientPortOwnerOnly").eq(packaged)
 }
 
 /// Returns whether a `zoo.cfg` admits clients by their roles, as a generated one does.
@@ -162,7 +165,16 @@ mod tests {
     fn the_file_of_the_package_is_recognized_until_it_is_edited() {
         let packaged = include_str!("../../../scripts/debian/zoo.cfg");
         assert!(is_packaged(packaged));
+        assert!(is_packaged(&packaged.replace("clientPortOwnerOnly=true\n", "")));
         assert!(!is_packaged(&packaged.replace("#server", "server")));
+    }
+
+    #[test]
+    fn a_zoo_cfg_is_read_with_the_syntax_of_java() {
+        assert!(
+            has_roles("! mine\nssl.roles : true") && !has_roles("ssl.roles=true\nssl.roles false")
+        );
+        assert_eq!(with_lines("server.1=a:\\\n  1:2\nb=c", "server.", "new\n"), "new\nb=c\n");
     }
 
     #[test]

@@ -29,6 +29,9 @@ pub(crate) struct ConfigDraft {
     groups: GroupLines,
     /// The addresses for TLS in the server lines.
     secure_addresses: HashMap<ServerId, HostPort>,
+    /// Whether each server line has a host before its port for clients, and before that for TLS.
+    written_hosts: HashMap<ServerId, [bool; 2]>,
+    pub(super) is_owner_only: bool,
     pub(super) peer_timeout: Option<Duration>,
     pub(super) session_timeout_min: Option<Duration>,
     pub(super) session_timeout_max: Option<Duration>,
@@ -38,7 +41,9 @@ pub(crate) struct ConfigDraft {
     /// `None` if not set; zero disables purging.
     pub(super) purge_interval: Option<Duration>,
     pub(super) admin_enabled: bool,
-    pub(super) admin_address: SocketAddr,
+    pub(super) admin_host: Option<IpAddr>,
+    pub(super) admin_port: u16,
+    pub(super) admin_probes_on_all_ips: bool,
     pub(super) metrics_enabled: bool,
     pub(super) metrics_address: SocketAddr,
     pub(super) audit_enabled: bool,
@@ -63,6 +68,8 @@ impl Default for ConfigDraft {
             peer_type: None,
             groups: GroupLines::default(),
             secure_addresses: HashMap::new(),
+            written_hosts: HashMap::new(),
+            is_owner_only: false,
             peer_timeout: None,
             session_timeout_min: None,
             session_timeout_max: None,
@@ -70,8 +77,9 @@ impl Default for ConfigDraft {
             purge: PurgePolicy::DEFAULT,
             purge_interval: None,
             admin_enabled: false,
-            // Unlike ZooKeeper's, not on all addresses: it exposes too much.
-            admin_address: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8080),
+            admin_host: None,
+            admin_port: 8080,
+            admin_probes_on_all_ips: false,
             metrics_enabled: false,
             metrics_address: SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 7000),
             audit_enabled: false,
@@ -105,6 +113,9 @@ impl ConfigDraft {
             return Err(format!("{conflict}: expected a separate port for each purpose"));
         }
         self.config.members.push(member);
+        let has_host =
+            |part| property.value.split(';').nth(part).is_some_and(|it| it.contains(':'));
+        self.written_hosts.insert(server_id, [1, 2].map(has_host));
         self.secure_addresses.extend(secure_address(&property.value).map(|it| (server_id, it)));
         Ok(())
     }
@@ -123,6 +134,7 @@ impl ConfigDraft {
         self.finish_limits(file)?;
         self.finish_quorum_tls(file)?;
         self.finish_members(file)?;
+        self.note_written_addresses();
         self.finish_secure_address(file)?;
         let mut authentication = std::mem::take(&mut self.authentication);
         if self.client_tls.unified || self.client_tls.port.is_some() {
@@ -142,7 +154,34 @@ impl ConfigDraft {
         let client_port = self.finish_addresses(file)?;
         self.finish_client_tls(file, client_port)?;
         self.check_roles(file)?;
+        self.finish_owner(file)?;
         Ok(LoadedConfig { config: self.config, warnings: self.warnings })
+    }
+
+    /// Records where the file itself says that clients connect. `;2181` names no address.
+    fn note_written_addresses(&mut self) {
+        let config = &mut self.config;
+        let [plain, secure] = self.written_hosts.remove(&config.server_id).unwrap_or_default();
+        let own = config.members.iter().find(|member| member.server_id == config.server_id);
+        let in_line = own.and_then(|own| own.client_address.clone()).filter(|_| plain);
+        let by_key = self.client_host.clone().map(|host| HostPort { host, port: 0 });
+        config.written_client_addresses = in_line.into_iter().chain(by_key).collect();
+        config.is_secure_address_written = secure || self.client_tls.host.is_some();
+    }
+
+    /// Only a connection on loopback shows its user.
+    fn finish_owner(&mut self, file: &str) -> Result<(), ConfigError> {
+        let config = &mut self.config;
+        config.only_user = self.is_owner_only.then(|| nix::unistd::geteuid().as_raw());
+        let is_local = matches!(config.client_address.ip(), IpAddr::V4(ip) if ip.is_loopback())
+            && config.client_host.as_ref().is_none_or(|host| host == "localhost")
+            && config.client_tls.as_ref().is_none_or(|tls| tls.secure_address.is_none());
+        if self.is_owner_only && !is_local {
+            let reason = "clientPortOwnerOnly=true requires clientPortAddress=127.0.0.1 and no other \
+                          port for clients: remove that line to admit other users and machines";
+            return Err(contradiction(file, reason.into()));
+        }
+        Ok(())
     }
 
     /// Rejects settings that would let a client or a replica bypass `ssl.roles`.
@@ -311,7 +350,13 @@ impl ConfigDraft {
             }
         };
         config.set_client_address(&address);
-        config.admin_address = self.admin_enabled.then_some(self.admin_address);
+        config.admin_has_only_remote_probes =
+            self.admin_probes_on_all_ips && self.admin_host.is_none();
+        // Unlike ZooKeeper's, not on all addresses: it exposes too much.
+        let default =
+            if self.admin_probes_on_all_ips { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
+        let admin = SocketAddr::new(self.admin_host.unwrap_or(default.into()), self.admin_port);
+        config.admin_address = self.admin_enabled.then_some(admin);
         config.metrics_address = self.metrics_enabled.then_some(self.metrics_address);
         let audit = self.audit_file.take().map_or(AuditTarget::StandardError, AuditTarget::File);
         config.audit = self.audit_enabled.then_some(audit);

@@ -49,7 +49,13 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         "clientPortAddress",
         "an IP address or a host name",
         |d, p| host(&p.value).map(|host| d.client_host = Some(host)),
-        "Address for clients. Default: all addresses, IPv4 and IPv6",
+        "Address for clients. Default: all addresses, but strangers need a proof of identity",
+    ),
+    boolean(
+        "clientPortOwnerOnly",
+        |d, on| d.is_owner_only = on,
+        "Whether only programs of the replica's user and of root may connect, on loopback; not in \
+         ZooKeeper. Default: false",
     ),
     number(
         "clientPortListenBacklog",
@@ -71,7 +77,7 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         "secureClientPortAddress",
         "an IP address or a host name",
         |d, p| host(&p.value).map(|host| d.client_tls.host = Some(host)),
-        "Address for clients with TLS. Default: all addresses, IPv4 and IPv6",
+        "Address for clients with TLS. Default: all addresses, but strangers need a proof of identity",
     ),
     boolean(
         "client.portUnification",
@@ -162,8 +168,8 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
     boolean(
         "quorumListenOnAllIPs",
         |d, on| d.config.quorum_listen_on_all_ips = on,
-        "Whether to listen for replicas on all addresses, not only that of the server.N line: for \
-         NAT and Kubernetes. Default: false",
+        "Whether to listen for replicas on all addresses, not only that of the server.N line, and \
+         to admit strangers: for NAT and Kubernetes. Default: false",
     ),
     number(
         "electionPortBindRetry",
@@ -541,14 +547,20 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
     text(
         "admin.serverAddress",
         "an IP address or a host name",
-        |d, p| address(&p.value).map(|ip| d.admin_address.set_ip(ip)),
+        |d, p| address(&p.value).map(|ip| d.admin_host = Some(ip)),
         "Address of the admin server. Default: 127.0.0.1, unlike ZooKeeper",
     ),
     number(
         "admin.serverPort",
         PORT,
-        |d, port| d.admin_address.set_port(port as u16),
+        |d, port| d.admin_port = port as u16,
         "Port of the admin server. Default: 8080",
+    ),
+    boolean(
+        "admin.probesOnAllIPs",
+        |d, on| d.admin_probes_on_all_ips = on,
+        "Whether other machines reach /live and /ready without admin.serverAddress; not in ZooKeeper. \
+         Default: false",
     ),
     boolean(
         "admin.snapshot.enabled",
@@ -571,8 +583,11 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
     text(
         "metricsProvider.httpHost",
         "an IP address or a host name",
-        |d, p| address(&p.value).map(|ip| d.metrics_address.set_ip(ip)),
-        "Address for Prometheus. Default: 0.0.0.0",
+        |d, p| {
+            d.config.is_metrics_address_written = true;
+            address(&p.value).map(|ip| d.metrics_address.set_ip(ip))
+        },
+        "Address for Prometheus. Default: all addresses, but not for strangers",
     ),
     number(
         "metricsProvider.httpPort",

@@ -83,6 +83,7 @@ impl Driver {
     fn set_peers(&mut self, quorum: &QuorumVerifier) {
         let config = &self.shared.config;
         let members = [quorum.last_seen(), quorum.committed()].map(members_of).concat();
+        self.shared.note_members(members.iter().chain(&self.leader_line));
         let peers = Peers {
             quorum: peers(config, members.iter().chain(&self.leader_line), |address| address.1),
             election: peers(config, &members, |address| address.2),

@@ -16,7 +16,7 @@ const FRESH_ANSWER_LIMIT: Duration = Duration::from_millis(50);
 /// Looks up a host; may block.
 type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
-/// The known hosts, for both ports. Clones share them.
+/// The known hosts, for all ports. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Resolver {
     look_up: Arc<LookUp>,
@@ -47,7 +47,7 @@ impl std::fmt::Debug for Resolver {
 
 impl Resolver {
     /// Returns at least one address: the fresh answer if it comes soon, or the last good one.
-    pub(super) async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    pub(crate) async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = host.parse::<IpAddr>() {
             return Ok(vec![SocketAddr::new(address, port)]);
         }
@@ -66,8 +66,18 @@ impl Resolver {
         Ok(addresses)
     }
 
+    /// Returns whether the last good answer for a host has this address.
+    pub(crate) fn has_address(&self, host: &str, address: IpAddr) -> bool {
+        if let Ok(literal) = host.parse::<IpAddr>() {
+            return literal.to_canonical() == address;
+        }
+        let hosts = self.hosts.lock();
+        let has_it = |answer: &Answer| answer.addresses.iter().any(|one| one.ip() == address);
+        hosts.get(host).is_some_and(|answer| has_it(&answer.borrow()))
+    }
+
     /// Looks up a host in the background, for a later [`resolve`](Self::resolve).
-    pub(super) fn refresh(&self, host: &str) {
+    pub(crate) fn refresh(&self, host: &str) {
         if host.parse::<IpAddr>().is_err() {
             self.start_lookup(host);
         }

@@ -1,0 +1,205 @@
+//! Keeps strangers from the ports that ask for no proof of identity, like the protected mode of
+//! Redis. A stranger has a public address that is neither in one of this host's networks nor that
+//! of a member. The owner of a port decides whether it asks the gate.
+
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::SockaddrStorage;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tracing::warn;
+use znodefs::program::log::Limiter;
+
+use crate::base::resolver::Resolver;
+
+/// How long the list of this host's networks is used.
+const NETWORKS_AGE_MAX: Duration = Duration::from_secs(1);
+/// How long a connection waits for the members' addresses, and how many connections do.
+const LOOKUP_LIMIT: Duration = Duration::from_secs(2);
+const WAITING_MAX: usize = 32;
+/// How long `srvr` reports a refusal.
+const REPORTED_MINUTES: u64 = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Port {
+    Clients,
+    SecureClients,
+    Peers,
+    Metrics,
+}
+
+impl Port {
+    /// Returns who connects, and the line of `zoo.cfg` that admits everyone.
+    fn caller_and_remedy(self) -> (&'static str, &'static str) {
+        match self {
+            Port::Clients => ("client", "clientPortAddress=0.0.0.0"),
+            Port::SecureClients => ("client", "secureClientPortAddress=0.0.0.0"),
+            Port::Peers => ("replica", "quorumListenOnAllIPs=true"),
+            Port::Metrics => ("request for metrics", "metricsProvider.httpHost=0.0.0.0"),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Gate {
+    /// Also serves the links between replicas, which keep its answers fresh.
+    pub resolver: Resolver,
+    /// The hosts in the members' server lines.
+    members: Mutex<Vec<String>>,
+    networks: Mutex<Option<(Instant, Vec<Network>)>>,
+    waiting: Semaphore,
+    started: Instant,
+    warnings: Mutex<Limiter<Port>>,
+    last_refusal: Mutex<Option<(Instant, Port)>>,
+}
+
+impl Default for Gate {
+    fn default() -> Gate {
+        Gate {
+            resolver: Resolver::default(),
+            members: Mutex::default(),
+            networks: Mutex::default(),
+            waiting: Semaphore::new(WAITING_MAX),
+            started: Instant::now(),
+            warnings: Mutex::new(Limiter::once_per_minute()),
+            last_refusal: Mutex::default(),
+        }
+    }
+}
+
+impl Gate {
+    pub(crate) fn set_members(&self, mut hosts: Vec<String>) {
+        hosts.sort();
+        hosts.dedup();
+        *self.members.lock() = hosts;
+    }
+
+    /// Returns whether an address is admitted without a lookup.
+    pub(crate) fn knows(&self, address: IpAddr) -> bool {
+        let address = address.to_canonical();
+        !is_public(address)
+            || self.is_neighbor(address)
+            || self.members.lock().iter().any(|host| self.resolver.has_address(host, address))
+    }
+
+    /// Returns whether an address is admitted. A member may have moved there.
+    pub(crate) async fn admits(&self, address: IpAddr) -> bool {
+        if self.knows(address) {
+            return true;
+        }
+        let Ok(_waiting) = self.waiting.try_acquire() else { return false };
+        let mut lookups = tokio::task::JoinSet::new();
+        for host in self.members.lock().clone() {
+            let resolver = self.resolver.clone();
+            lookups.spawn(async move { resolver.resolve(&host, 0).await });
+        }
+        let found = async { while !self.knows(address) && lookups.join_next().await.is_some() {} };
+        tokio::time::timeout(LOOKUP_LIMIT, found).await.is_ok() && self.knows(address)
+    }
+
+    /// Records a refusal, and returns its reason.
+    pub(crate) fn refuse(&self, port: Port, address: IpAddr) -> String {
+        let (caller, remedy) = port.caller_and_remedy();
+        let reason = format!(
+            "refused a {caller} at the public address {}, since the port asks for no proof of \
+             identity (to admit every address, set {remedy})",
+            address.to_canonical()
+        );
+        *self.last_refusal.lock() = Some((Instant::now(), port));
+        match self.warnings.lock().admit_with_count(port, self.started.elapsed()) {
+            None => {}
+            Some(0) => warn!("{reason}"),
+            Some(suppressed) => warn!(suppressed, "{reason}"),
+        }
+        reason
+    }
+
+    /// Reports a recent refusal. The text has no colon, and so no address: see `monitoring::trends`.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let (time, port) = (*self.last_refusal.lock())?;
+        let (caller, remedy) = port.caller_and_remedy();
+        (time.elapsed() < Duration::from_mins(REPORTED_MINUTES)).then(|| {
+            format!(
+                "refused a {caller} at a public address in the last {REPORTED_MINUTES} minutes (its \
+                 log names it; {remedy} admits all)"
+            )
+        })
+    }
+
+    fn is_neighbor(&self, address: IpAddr) -> bool {
+        let mut known = self.networks.lock();
+        known.take_if(|(read, _)| read.elapsed() > NETWORKS_AGE_MAX);
+        let (_, networks) = known.get_or_insert_with(|| (Instant::now(), own_networks()));
+        networks.iter().any(|network| network.contains(address))
+    }
+}
+
+/// Returns false for loopback, private, shared (RFC 6598) and link-local addresses.
+fn is_public(address: IpAddr) -> bool {
+    !match address {
+        IpAddr::V4(address) => {
+            let is_shared = matches!(address.octets(), [100, 64..128, ..]);
+            address.is_loopback() || address.is_private() || is_shared || address.is_link_local()
+        }
+        IpAddr::V6(address) => {
+            address.is_loopback() || address.is_unique_local() || address.is_unicast_link_local()
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Network {
+    address: IpAddr,
+    mask: IpAddr,
+}
+
+impl Network {
+    fn contains(&self, other: IpAddr) -> bool {
+        match (self.address, self.mask, other) {
+            (IpAddr::V4(own), IpAddr::V4(mask), IpAddr::V4(other)) => own & mask == other & mask,
+            (IpAddr::V6(own), IpAddr::V6(mask), IpAddr::V6(other)) => own & mask == other & mask,
+            _ => false,
+        }
+    }
+}
+
+/// Returns the networks of the interfaces that are up, with the far ends of point-to-point links.
+fn own_networks() -> Vec<Network> {
+    let ip = |address: Option<SockaddrStorage>| {
+        let address = address?;
+        let four = address.as_sockaddr_in().map(|four| IpAddr::V4(four.ip()));
+        four.or_else(|| address.as_sockaddr_in6().map(|six| IpAddr::V6(six.ip())))
+    };
+    let interfaces = getifaddrs().inspect_err(|error| {
+        warn!(%error, "cannot list this host's networks (allow AF_NETLINK)");
+    });
+    let mut networks = Vec::new();
+    for interface in interfaces.into_iter().flatten() {
+        let is_up = interface.flags.contains(InterfaceFlags::IFF_UP);
+        if let Some(mask) = ip(interface.netmask).filter(|mask| is_up && !mask.is_unspecified()) {
+            let ends = [interface.address, interface.destination].into_iter().filter_map(ip);
+            networks.extend(ends.map(|address| Network { address, mask }));
+        }
+    }
+    networks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ranges_that_are_not_public_end_where_their_standards_say() {
+        let inside = "127.9.9.9 10.0.0.1 172.16.0.1 172.31.255.255 192.168.0.1 100.64.0.0 \
+                      100.127.255.255 169.254.0.1 ::1 fc00::1 fdff::1 fe80::1";
+        let outside = "172.32.0.0 100.63.255.255 100.128.0.0 192.0.2.1 2001:db8::1 fe00::1";
+        for (addresses, expected) in [(inside, false), (outside, true)] {
+            for address in addresses.split_whitespace() {
+                assert_eq!(is_public(address.parse().unwrap()), expected, "{address}");
+            }
+        }
+    }
+}
