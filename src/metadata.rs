@@ -31,6 +31,18 @@ pub fn mode(acl: &[Acl]) -> Option<u32> {
     u32::from_str_radix(Fields::of(acl).get("mode")?, 8).ok()
 }
 
+/// Returns whether an access rule lets only some hosts read a znode. Its ACL then says nothing about
+/// the users of those hosts.
+pub fn is_for_some_hosts(acl: &[Acl]) -> bool {
+    rule::is_ruled(acl) && !rule::covers(acl, &Acl::open(), Permissions::READ)
+}
+
+/// Returns whether a file is closed to other users because no mount has said who may read it. It
+/// may be a password that a ZooKeeper client has stored.
+pub fn is_closed_by_default(acl: &[Acl]) -> bool {
+    is_for_some_hosts(acl) && !acl.iter().any(is_entry)
+}
+
 /// Returns the stored user and group.
 pub fn owner(acl: &[Acl]) -> [Option<u32>; 2] {
     let fields = Fields::of(acl);

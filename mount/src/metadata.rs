@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use fuser::TimeOrNow;
 use percent_encoding::percent_decode_str;
 pub(crate) use znodefs::file_view::permission::{self, CONFINED};
-use znodefs::metadata::{HOLDER_ELSEWHERE, TTL_LOCK_MARK};
+use znodefs::metadata::{HOLDER_ELSEWHERE, TTL_LOCK_MARK, is_closed_by_default, is_entry};
 use znodefs::recipe::lock_directory::MARK;
 use znodefs::recipe::metadata_entry::{entry_with, fields_in};
 use znodefs::{Acl, Stat};
@@ -24,6 +24,9 @@ use interim::Interim;
 
 const AREA_LOCK_MARK: &str = "lock=area";
 
+/// The mode with which a file that [is closed by default](is_closed_by_default) is shown.
+pub(crate) const CLOSED_MODE: u32 = libc::S_IFREG | 0o600;
+
 /// The maximum length of all extended attributes of a znode, as on ext4.
 pub(crate) const XATTRS_LENGTH_MAX: usize = 4096;
 
@@ -32,6 +35,9 @@ pub(crate) const XATTRS_LENGTH_MAX: usize = 4096;
 pub(crate) struct Metadata {
     /// The file type and permissions, as in `st_mode`.
     pub mode: Option<u32>,
+    /// Whether the mode is only the default, which is stored below some access rules. It has a field
+    /// of its own, since mirrors close such a file to other users unless it has `mode=`.
+    pub is_default_mode: bool,
     pub uid: Option<u32>,
     pub gid: Option<u32>,
     /// Preserves the inode number across a rename. The stored value is the number XOR a hash of the
@@ -106,7 +112,10 @@ impl Metadata {
                     metadata.has_ttl_lock_mark |= field == TTL_LOCK_MARK;
                     metadata.has_area_lock_mark |= field == AREA_LOCK_MARK;
                 }
-                "mode" => metadata.mode = u32::from_str_radix(value, 8).ok(),
+                "mode" | "default_mode" => {
+                    metadata.mode = u32::from_str_radix(value, 8).ok();
+                    metadata.is_default_mode = name != "mode";
+                }
                 "uid" => metadata.uid = value.parse().ok(),
                 "gid" => metadata.gid = value.parse().ok(),
                 "inode" => metadata.inode = u64::from_str_radix(value, 16).ok().map(InodeNo),
@@ -154,7 +163,8 @@ impl Metadata {
 
     fn fields(&self) -> Vec<String> {
         let mut fields = Vec::new();
-        fields.extend(self.mode.map(|mode| format!("mode={mode:o}")));
+        let name = if self.is_default_mode { "default_mode" } else { "mode" };
+        fields.extend(self.mode.map(|mode| format!("{name}={mode:o}")));
         fields.extend(self.uid.map(|uid| format!("uid={uid}")));
         fields.extend(self.gid.map(|gid| format!("gid={gid}")));
         fields.extend(self.inode.map(|InodeNo(inode)| format!("inode={inode:x}")));
@@ -224,6 +234,16 @@ impl Metadata {
         // The time of a directory must not go back when its entries change.
         (if changes == 0 { modified } else { natural.max(modified) }, accessed)
     }
+}
+
+/// Returns `new` as the successor of the ACL `old`. A file that is closed to other users for lack of
+/// metadata gets its mode along with its first metadata, which would otherwise open it.
+pub(crate) fn staying_closed(new: Vec<Acl>, old: &[Acl], is_file: bool) -> Vec<Acl> {
+    if !is_file || !is_closed_by_default(old) || !new.iter().any(is_entry) {
+        return new;
+    }
+    let metadata = Metadata::of(&new);
+    Metadata { mode: metadata.mode.or(Some(CLOSED_MODE)), ..metadata }.stored_in(&new)
 }
 
 /// Returns the time of a znode without stored times. ZooKeeper counts changes of the children but
@@ -306,6 +326,7 @@ mod tests {
         )
             .prop_map(|(mode, uid, gid, times, xattrs, created, has_lock_mark)| Metadata {
                 mode,
+                is_default_mode: mode.is_some() && has_lock_mark,
                 uid,
                 gid,
                 inode: gid.map(|gid| InodeNo(u64::from(gid) << 32)),

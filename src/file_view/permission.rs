@@ -10,7 +10,7 @@
 
 use crate::tls::{self, ClientTls};
 use crate::wire::role::{self, Role, rule};
-use crate::{Acl, Credential, Permissions};
+use crate::{Acl, Credential, Permissions, metadata};
 
 /// The permissions of the `w` bit, except the owner's right to change the ACL.
 const WRITE: Permissions =
@@ -142,7 +142,8 @@ impl ProvedIdentities {
     }
 
     /// Returns the permission bits to show for a znode: those of its `stored` mode, or else those
-    /// of its ACL without `default_umask`.
+    /// of its ACL without `default_umask`, unless it is
+    /// [closed by default](metadata::is_closed_by_default).
     pub fn permissions(
         &self,
         acl: &[Acl],
@@ -151,7 +152,10 @@ impl ProvedIdentities {
         default_umask: u16,
     ) -> u16 {
         let allowed = self.mode(acl, is_directory);
-        let Some(stored) = stored else { return allowed & !default_umask };
+        let Some(stored) = stored else {
+            let is_closed = !is_directory && metadata::is_closed_by_default(acl);
+            return allowed & !default_umask & if is_closed { 0o700 } else { 0o777 };
+        };
         // The ACL may have been restricted since the mode was stored. The group uses this mount
         // like the owner, and ACLs have no permissions for executing and searching.
         let class = |bits: u16| bits & 6 | 1;

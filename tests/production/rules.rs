@@ -83,7 +83,7 @@ fn no_tool_changes_who_reads_a_password_and_modes_stay_local() {
         assert_eq!(access(&production, &format!("/db/{name}")), ["ci db1", "ci"], "{name}");
     }
     let shown = db1.sh("cd db; cat link moved/e/f; stat -c %a sed outside installed created").ok();
-    assert_eq!(shown, "new\nnew\n400\n400\n444\n444\n");
+    assert_eq!(shown, "new\nnew\n400\n400\n444\n400\n");
     db1.shell().user(4711).sh("cat db/sed").fails("Permission denied");
     db1.sh("flock db/sed true").fails("Permission denied");
     ci.sh("znode create /db/own x --acl auth::cdrwa").fails("the rule of /db");

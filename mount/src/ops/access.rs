@@ -131,10 +131,12 @@ impl Access {
         !self.identities.is_empty()
     }
 
-    /// Returns whether a chmod succeeds even if its mode cannot be stored. Without credentials, a
-    /// mode could not exclude other clients anyway.
-    pub(super) fn may_drop_modes(&self) -> bool {
-        !self.has_credentials() && !self.options.strict_chmod
+    /// Returns whether a chmod or chown succeeds even if it cannot be stored, so that `cp -p` works
+    /// without credentials. A mode that takes rights away must hold.
+    pub(super) fn may_drop(&self, inode: &Inode, mode: Option<u32>) -> bool {
+        let shown = self.ownership(&inode.znode.acl, inode.shape.is_directory()).permissions;
+        let restricts = mode.is_some_and(|mode| u32::from(shown) & 0o777 & !mode != 0);
+        !(self.has_credentials() || self.options.strict_chmod || restricts && self.options.metadata)
     }
 
     /// Returns whether an ACL may give the mount a permission.
@@ -205,8 +207,12 @@ impl Access {
         let is_directory = mode & libc::S_IFMT == libc::S_IFDIR;
         let is_link = mode & libc::S_IFMT == libc::S_IFLNK;
         let shown = (mode & 0o7777) as u16 & !self.umask;
-        let is_default = !is_link && shown == self.permissions(&plain, None, is_directory);
-        metadata.mode = (!is_default).then_some(mode);
+        // Such a file would be closed to other users without any metadata.
+        let needs_mode = !is_directory && znodefs::metadata::is_for_some_hosts(&plain);
+        let default = needs_mode.then_some(libc::S_IFREG | u32::from(0o666 & !self.default_umask));
+        let is_default = !is_link && shown == self.permissions(&plain, default, is_directory);
+        metadata.mode = (!is_default || needs_mode).then_some(mode);
+        metadata.is_default_mode = is_default && needs_mode;
         metadata.stored_in(&plain)
     }
 

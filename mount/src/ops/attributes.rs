@@ -21,7 +21,7 @@ use crate::files::changes::Changes;
 use crate::files::open_file::Commit;
 use crate::files::policy::Trigger;
 use crate::kernel::{HandleNo, InodeNo};
-use crate::metadata::{AttributeChange, Metadata, Times, nanoseconds};
+use crate::metadata::{AttributeChange, Metadata, Times, nanoseconds, staying_closed};
 use crate::tree::{Content, Shape, Znode};
 
 /// `SETATTR`. `handle` is the file handle of an ftruncate(2).
@@ -258,6 +258,7 @@ async fn set_ownership(
     fs.access.check_ownership_change(caller, &inode, change).await?;
     let pending_times = commit_before_chmod(fs, caller, &inode).await?;
 
+    let may_drop = fs.access.may_drop(&inode, change.mode);
     let type_bits = type_bits(inode.shape);
     // `@data` belongs to its directory.
     let owner = if inode.shape == Shape::Data { fs.cache.inode(inode.parent)? } else { inode };
@@ -297,7 +298,7 @@ async fn set_ownership(
     let stored = store(fs, meant, change).await;
     match contents {
         Some(contents) if stored.is_ok() => contents.await,
-        _ if fs.access.may_drop_modes() => if_storable(stored),
+        _ if may_drop => if_storable(stored),
         _ => stored,
     }
 }
@@ -403,7 +404,8 @@ pub(super) async fn store(
             own.acl = Metadata { times: None, ..metadata }.stored_in(&known.acl).into();
         }
 
-        let acl = fs.access.storable(change(&own), &known.acl);
+        let acl = staying_closed(change(&own), &known.acl, inode.shape == Shape::File);
+        let acl = fs.access.storable(acl, &known.acl);
         if without_spent_mark(&acl, &known) == without_spent_mark(&own.acl, &known) {
             if std::mem::replace(&mut is_current, true) {
                 break;

@@ -195,7 +195,7 @@ async fn set_acl_text(
     // Drop the stored mode, so that the new ACL determines it. The other metadata is kept.
     let mut metadata = Metadata::of(&inode.znode.acl);
     if !metadata.is_link() {
-        metadata.mode = None;
+        (metadata.mode, metadata.is_default_mode) = (None, false);
     }
     metadata.times = metadata.times.filter(|times| !times.are_copied(&inode.znode.stat));
     match set_acl(fs, &inode, metadata.stored_in(&acl), None).await {

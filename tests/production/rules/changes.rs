@@ -129,7 +129,8 @@ fn watchers_hear_what_a_mistyped_rule_has_hidden() {
     let production = with_groups();
     let [admin, db1] = ["admin", "db1"].map(|host| production.host(host));
     add_rule(&production, "/live", "--read db");
-    let mount = db1.mount(&[]);
+    // The files of `znode create` are for the owner only.
+    let mount = db1.mount(&["-o", "uid=65534"]);
     let mut watchers = Watchers::start(&mount);
     admin.sh("for f in gone set same again; do znode create /live/$f old; done").ok();
     watchers.agree_with(&production);

@@ -14,8 +14,8 @@ use crate::files::changes::Changes;
 use crate::files::open_file::stream::InDoubtAppend;
 use crate::files::open_file::{Commit, Value};
 use crate::kernel::InodeNo;
-use crate::metadata::Metadata;
 use crate::metadata::interim::Interim;
+use crate::metadata::{Metadata, staying_closed};
 use crate::tree::{Content, Target, Znode};
 
 impl Committer {
@@ -124,7 +124,7 @@ impl Committer {
         // Drop times that a tool has copied along with another znode's ACL. They are ignored so
         // far, but would count as this znode's own after any `setACL`.
         metadata.times.take_if(|times| times.are_copied(&stat));
-        let acl = metadata.stored_in(acl);
+        let acl = staying_closed(metadata.stored_in(acl), acl, stat.num_children == 0);
 
         let event_gaps = self.tree.event_gaps();
         let stored = self.tree.update_acl(target, &acl, Some(stat.aversion)).await?;

@@ -12,8 +12,8 @@ use crate::failure::Result;
 use crate::files::FileHandle;
 use crate::files::open_file::Commit;
 use crate::kernel::{Forget, InodeNo};
-use crate::metadata::{Metadata, Times};
-use crate::tree::{Content, Target, Znode, next_version};
+use crate::metadata::{Metadata, Times, staying_closed};
+use crate::tree::{Content, Shape, Target, Znode, next_version};
 
 impl Committer {
     /// Hides from a file's times a `setData` that only signals the close, and the `setACL` that
@@ -91,6 +91,7 @@ impl Committer {
         // An empty ACL stands for one that the mount may not read.
         while known.stat.czxid == inode.czxid() && !known.acl.is_empty() {
             let acl = Metadata { times, ..Metadata::of(&known.acl) }.stored_in(&known.acl);
+            let acl = staying_closed(acl, &known.acl, inode.shape == Shape::File);
             let stored = self.tree.update_acl(&target, &acl, Some(known.stat.aversion));
             if let Some(stat) = stored.await.ok()? {
                 let null_data = if stat.mzxid == known.stat.mzxid { known.null_data } else { None };

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use znodefs::ErrorCode::{NoAuth, NoNode};
+use znodefs::metadata::is_closed_by_default;
 use znodefs::wire::role::rule;
 use znodefs::{Acl, path};
 
 use crate::cache::Outcome;
 use crate::failure::{Result, Unless};
-use crate::metadata::Metadata;
+use crate::metadata::{CLOSED_MODE, Metadata};
 use crate::ops::Filesystem;
 use crate::options::limit::Limit;
 use crate::tree::Target;
@@ -23,12 +24,21 @@ const WINDOW: Limit = Limit::new(256, 1);
 /// The ACL of a directory before and after a change.
 pub(in crate::ops) type AclChange = [Arc<[Acl]>; 2];
 
-/// Adapts the ACLs of a subtree, parents first, that moves from one directory to another.
+/// Adapts the ACLs of a subtree, parents first, that is renamed. `directories` is `None` if it stays
+/// in its directory.
 pub(in crate::ops) fn adapt_to_rename(
     fs: &Filesystem,
-    directories: &AclChange,
+    directories: Option<&AclChange>,
     sources: &mut [MovedZnode],
 ) {
+    for source in sources.iter_mut().filter(|source| !source.is_directory()) {
+        // A rename adds metadata, which must not open the file.
+        if fs.access.stores_metadata() && is_closed_by_default(&source.acl) {
+            let metadata = Metadata { mode: Some(CLOSED_MODE), ..Metadata::default() };
+            source.acl = metadata.stored_in(&source.acl);
+        }
+    }
+    let Some(directories) = directories else { return };
     let is_opened = fs.access.is_private(&directories[0]) || rule::is_ruled(&directories[0]);
     let mut parents: HashMap<String, AclChange> = HashMap::new();
     for source in sources {

@@ -33,9 +33,7 @@ pub(super) async fn try_exchange(fs: &Filesystem, from: &Name, to: &Name) -> Res
 
     require(shapes[0].is_leaf() && shapes[0] == shapes[1], Errno::EINVAL)?;
     for (place, source) in [to, from].into_iter().zip(sources.chunks_mut(1)) {
-        if let Some(directories) = &place.directory_acls {
-            adapt_to_rename(fs, directories, source);
-        }
+        adapt_to_rename(fs, place.directory_acls.as_ref(), source);
     }
     let [first, second] = sources.as_slice() else { return Ok(Attempt::Retry) };
     require(first.stat.ephemeral_owner == second.stat.ephemeral_owner, Errno::EINVAL)?;

@@ -109,9 +109,7 @@ impl Name {
             let stays_lock = || index == 0 && area::may_move_directory(fs, source, self.parent);
             require(!is_lock.await? || stays_lock(), Errno::EXDEV)?;
         }
-        if let Some(directories) = &self.directory_acls {
-            adapt_to_rename(fs, directories, sources);
-        }
+        adapt_to_rename(fs, self.directory_acls.as_ref(), sources);
         Ok(())
     }
 
