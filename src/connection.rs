@@ -81,6 +81,10 @@ fn parse_request_length(text: &str) -> Result<usize, String> {
     }
 }
 
+/// The certificate with the role writer that shared mounts use on a replica or an administrator's
+/// host. It lies beside the host's own, and has the same key.
+pub const MOUNT_CERTIFICATE_FILE: &str = "mount.pem";
+
 /// The files with which a client proves its identity and verifies that of the servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 #[non_exhaustive]

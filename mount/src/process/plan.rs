@@ -9,10 +9,10 @@ use std::sync::Arc;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{AccessFlags, access};
 use znodefs::Credential;
-use znodefs::connection::SettingError;
+use znodefs::connection::{IdentityFiles, MOUNT_CERTIFICATE_FILE, SettingError};
 use znodefs::program::log::{self, LogTarget, open_log_file};
-use znodefs::tls::ClientTls;
-use znodefs::wire::role;
+use znodefs::tls::{ClientTls, role_of};
+use znodefs::wire::role::{self, Role};
 
 use super::cli::{Access, Invocation, MountSource};
 use crate::caller::mounts::MountEntry;
@@ -46,6 +46,12 @@ pub(crate) enum PlanError {
     Identity(#[from] SettingError),
     #[error("tls_ca cannot be used with --embedded: remove it")]
     EmbeddedTls,
+    #[error(
+        "allow_other would give all users the superuser's access of {}: repeat 'znode ensemble join' \
+         on this host, which adds a certificate for mounts, or name a writer's in tls_cert=",
+        .0.display()
+    )]
+    SharedSuperuser(PathBuf),
     #[error("{what} {}: {error}", path.display())]
     Unwritable { what: &'static str, path: PathBuf, error: io::Error },
     /// The log, pid file or data directory is inside the mountpoint. The mount would hide it, and
@@ -118,7 +124,10 @@ impl MountPlan {
             return Err(PlanError::EmbeddedTls);
         }
         // Certificates are loaded again later, from another working directory.
-        let tls = identity.absolute().load_tls()?;
+        let mut tls = identity.absolute().load_tls()?;
+        if invocation.options.access == Access::Everyone && is_superuser(tls.as_ref()) {
+            tls = Some(for_all_users(identity.absolute())?);
+        }
         Ok(MountPlan { invocation, credentials, tls, log, live_mount })
     }
 
@@ -175,6 +184,21 @@ impl MountPlan {
             contexts: options.contexts.clone(),
         }
     }
+}
+
+fn is_superuser(tls: Option<&ClientTls>) -> bool {
+    let certificate = tls.and_then(|tls| tls.certificates().first().and_then(role_of));
+    certificate.is_some_and(Role::is_superuser)
+}
+
+/// Replaces a superuser's certificate by the writer's one that `znode ensemble join` has put beside
+/// it. No rule binds a superuser, so all local users would read every group's secrets.
+fn for_all_users(mut identity: IdentityFiles) -> Result<ClientTls, PlanError> {
+    let own = identity.tls_cert.take().unwrap_or_default();
+    identity.tls_cert = Some(own.with_file_name(MOUNT_CERTIFICATE_FILE));
+    identity.tls_key.get_or_insert_with(|| own.clone());
+    let tls = identity.load_tls().ok().flatten();
+    tls.filter(|tls| !is_superuser(Some(tls))).ok_or(PlanError::SharedSuperuser(own))
 }
 
 /// Makes a path absolute, since the process changes its working directory later.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::User;
 use znodefs::client::ConnectString;
+use znodefs::connection::MOUNT_CERTIFICATE_FILE;
 use znodefs::wire::role::{Role, revocation};
 
 use super::authority::Identity;
@@ -223,7 +224,7 @@ impl Installation<'_> {
             files::remove(&identity_file)?;
         }
         files::write(&identity_file, &identity.pem, PRIVATE, owner)?;
-        if self.mount_certificate().exists() {
+        if self.bundle.for_mounts.is_some() || self.mount_certificate().exists() {
             self.write_mount_certificate()?;
         }
         let old = files::read(&self.client_file())?;
@@ -282,6 +283,12 @@ impl Installation<'_> {
     /// Checks that an instance of `znode-mount@.service` would mount this ensemble.
     pub fn check_mount(&self, instance: &str, mountpoint: &Path) -> Result<(), Failure> {
         let path = self.mount_file(instance);
+        if self.bundle.identity.role.is_superuser() && self.bundle.for_mounts.is_none() {
+            return Err(Failure::failed(
+                "cannot join: this bundle of 0.3 has no certificate for mounts, and their users must \
+                 not be superusers (run 'znode ensemble renew', and use the new bundle)",
+            ));
+        }
         let is_empty = || mountpoint.read_dir().is_ok_and(|mut entries| entries.next().is_none());
         match files::read(&path)? {
             Some(text) if text.lines().any(has_source) && !self.is_marked(&self.etc)? => {
@@ -303,9 +310,6 @@ impl Installation<'_> {
         options: Option<&str>,
     ) -> Result<(), Failure> {
         let path = self.mount_file(instance);
-        if self.bundle.for_mounts.is_some() {
-            self.write_mount_certificate()?;
-        }
         let old = files::read(&path)?;
         match (&old, options) {
             (None, _) => files::create_directory(mountpoint, 0o755)?,
@@ -330,7 +334,7 @@ impl Installation<'_> {
     }
 
     fn mount_certificate(&self) -> PathBuf {
-        self.etc.join(settings::MOUNT_CERTIFICATE_FILE)
+        self.etc.join(MOUNT_CERTIFICATE_FILE)
     }
 
     fn write_mount_certificate(&self) -> Result<(), Failure> {

@@ -18,9 +18,6 @@ pub const REPLICA_FILE: &str = "zoo.cfg";
 /// since older versions reject unknown keys.
 const MEMBERS_VERSION: &str = "# version of the list of servers: ";
 
-/// The certificate with the role writer that mounts use on a replica or an administrator's host.
-pub const MOUNT_CERTIFICATE_FILE: &str = "mount.pem";
-
 pub fn mount(old: Option<&str>, options: &str) -> String {
     let new = "# Options of znode-mount(8). The servers and the identity are in client.conf.\n";
     with_lines(old.unwrap_or(new), "OPTIONS=", &format!("OPTIONS={options}\n"))

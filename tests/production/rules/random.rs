@@ -54,7 +54,11 @@ fn after_each_transaction_exactly_the_hosts_of_the_rule_have_access() {
     });
     let rule_of = |path: &str| rules.iter().rfind(|rule| znodefs::path::is_within(path, rule.0));
     let mounts = ["admin", "ci", "app1"].map(|host| production.host(host).mount(&[]));
-    mounts[0].sh("mkdir a/d a/sub/d b/d d && echo x | tee a/f a/d/f a/sub/f b/f f").ok();
+    mounts[0]
+        .shell()
+        .user(0)
+        .sh("mkdir a/d a/sub/d b/d d && echo x | tee a/f a/d/f a/sub/f b/f f")
+        .ok();
     for _ in 0..STEPS {
         let [one, other] = [(); 2].map(|()| pick(random, &NAMES));
         let mode = pick(random, &["600", "640", "700", "755", "777"]);
@@ -64,7 +68,7 @@ fn after_each_transaction_exactly_the_hosts_of_the_rule_have_access() {
         let script = format!("umask {umask}; set -- {one} {other} {mode}; ({command}) || :");
         mounts[pick(random, &[0, 1, 2])].shell().user(0).sh(&script);
     }
-    mounts[0].sh("touch a/last a/sub/last b/last").ok();
+    mounts[0].shell().user(0).sh("touch a/last a/sub/last b/last").ok();
 
     settle(&production.address());
     let data = production.ensemble.data_directory(1);

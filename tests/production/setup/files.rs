@@ -122,7 +122,11 @@ fn a_renewal_keeps_edits_and_a_shared_key() {
     machines.sh("admin", &format!("znode ensemble renew prod zk1; {join}")).ok();
     let after = machines.sh("zk1", CHECKSUMS).ok();
     let changed: Vec<_> = after.lines().filter(|line| !before.contains(line)).collect();
-    assert!(matches!(changed[..], [only] if only.ends_with("host.pem")), "{changed:?}");
+    let changed: Vec<_> = changed.iter().filter_map(|line| line.rsplit('/').next()).collect();
+    assert!(
+        changed.len() == 2 && ["host.pem", "mount.pem"].iter().all(|it| changed.contains(it)),
+        "{changed:?}"
+    );
     assert_eq!(machines.sh("zk1", "stat -c '%g %a' /etc/znodefs/host.pem").ok(), "7 640\n");
 }
 

@@ -79,8 +79,10 @@ impl Host {
 
     /// Returns the value of `-o` for its mounts, which earlier releases accept too.
     pub fn mount_options(&self) -> String {
+        // A superuser's mount is for root only.
+        let shared = if self.name() == super::ADMIN { "" } else { "allow_other," };
         format!(
-            "allow_other,tls_ca={},tls_cert={},credentials={}",
+            "{shared}tls_ca={},tls_cert={},credentials={}",
             self.identity.authority.display(),
             self.identity.certificate.display(),
             self.identity.credentials.display()

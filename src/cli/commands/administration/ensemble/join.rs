@@ -139,12 +139,6 @@ impl JoinCommand {
                 print_message(&advice);
             }
             services.push(Service::mount(&installation, instance, mountpoint, options));
-            if bundle.identity.role.is_superuser() && bundle.for_mounts.is_none() {
-                print_message(
-                    "warning: with this bundle of 0.3, a new mount gives its users the superuser's \
-                     access (run 'znode ensemble renew' before you join with --mount)",
-                );
-            }
         }
         let identity = &bundle.identity;
         let etc = installation.etc.display();
