@@ -4,7 +4,7 @@
 //! [`walk`] and [`read`] visit a subtree, and [`text`] is the format of [`export`] and
 //! [`import`]. [`acl`], [`locks`], [`mounts`], [`quota`] and [`remove`] serve the commands of those
 //! names, [`rules`] `znode access`, [`sizes`] `znode ls`, and `copy` the console. [`harm`] says
-//! what a change would harm.
+//! what a change would harm, and [`privacy`] which ACL a new znode gets.
 
 pub mod acl;
 #[cfg(feature = "web")]
@@ -18,6 +18,7 @@ pub mod harm;
 pub mod import;
 pub mod locks;
 pub mod mounts;
+pub mod privacy;
 pub mod quota;
 pub mod rules;
 pub mod sizes;

@@ -1,12 +1,13 @@
 //! `znode txn`: applies the operations on standard input atomically.
 
+use std::collections::HashMap;
 use std::io::{BufRead, Write};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{Bytes, BytesMut};
 use clap::{CommandFactory, FromArgMatches, Parser};
-use znodefs::client::{Error, Operations};
+use znodefs::client::{Client, Error, Operations};
 use znodefs::escape::foreign;
 use znodefs::wire::request::{CreateRequest, put_request_below};
 use znodefs::wire::{Request, Response};
@@ -16,6 +17,7 @@ use crate::cli::arguments::{AclList, parse_acl, parse_path, parse_path_below_roo
 use crate::cli::connector::Connector;
 use crate::cli::failure::Failure;
 use crate::cli::output::print_line;
+use crate::cli::tree::privacy;
 use crate::cli::tree::text::lines::{LineError, Lines};
 
 /// More words than any operation has.
@@ -99,7 +101,7 @@ impl TxnCommand {
         let requests = operations.iter().map(|(line, operation)| {
             operation.request().map_err(|reason| usage(LineError { line: *line, reason }))
         });
-        let requests = requests.collect::<Result<Vec<_>, _>>()?;
+        let mut requests = requests.collect::<Result<Vec<_>, _>>()?;
         let failure = |error: Error| match &error {
             Error::MultiFailed { index, operation, path, .. } => {
                 let line = operations.get(*index).map_or(0, |(line, _)| *line);
@@ -117,7 +119,10 @@ impl TxnCommand {
             _ => Failure::operation("transaction", error, |_| None),
         };
         let (_, results) = connector
-            .with_session(async |client| client.multi(requests).await.map_err(failure))
+            .with_session(async |client| {
+                keep_private(client, &operations, &mut requests).await.map_err(failure)?;
+                client.multi(requests).await.map_err(failure)
+            })
             .await?;
         let mut out = std::io::stdout().lock();
         for result in results {
@@ -127,6 +132,34 @@ impl TxnCommand {
         }
         Ok(out.flush()?)
     }
+}
+
+/// Gives the znodes without `--acl` the ACL that `znode create` would.
+async fn keep_private(
+    client: &Client,
+    operations: &[(usize, Operation)],
+    requests: &mut [Request<'_>],
+) -> Result<(), Error> {
+    // By directory. The transaction may create some of them.
+    let mut defaults = HashMap::<String, Vec<Acl>>::new();
+    for ((_, operation), request) in operations.iter().zip(requests) {
+        let (Operation::Create { path, acl, .. }, Request::Create(create)) = (operation, request)
+        else {
+            continue;
+        };
+        let for_children = if let Some(acl) = acl {
+            if privacy::is_public(&acl.0) { Acl::open() } else { acl.0.clone() }
+        } else {
+            let parent = &path[..path.rfind('/').unwrap_or(0)];
+            if !defaults.contains_key(parent) {
+                defaults.insert(parent.into(), privacy::default_acl(client, path).await?);
+            }
+            create.acl.clone_from(&defaults[parent]);
+            create.acl.clone()
+        };
+        defaults.insert(path.clone(), for_children);
+    }
+    Ok(())
 }
 
 /// Returns the operations with the numbers of their lines. Stops reading as soon as they cannot fit

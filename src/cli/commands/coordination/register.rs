@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use nix::sys::signal::Signal;
 use znodefs::client::{Client, Delivery, Error};
-use znodefs::recipe::{RecipeError, Registration, RegistrationNotice, RegistrationRequest};
+use znodefs::recipe::{RecipeError, Registration, RegistrationNotice};
+use znodefs::{Acl, path};
 
 use crate::cli::arguments::{
     AclList, parse_acl, parse_path_below_root, parse_wait, read_data_argument,
@@ -17,6 +18,7 @@ use crate::cli::failure::{Failure, print_message};
 use crate::cli::supervise::child::{ChildCommand, CommandLine};
 use crate::cli::supervise::protocol::Extent;
 use crate::cli::supervise::signals::{self, Signals};
+use crate::cli::tree::privacy;
 
 /// Keep an ephemeral znode while a command runs
 ///
@@ -54,7 +56,7 @@ pub struct RegisterCommand {
     /// three session timeouts]
     #[arg(short, long, value_name = "SECS", value_parser = parse_wait)]
     wait: Option<Duration>,
-    /// Access control list [default: world:anyone:cdrwa]
+    /// Access control list [default: world:anyone:cdrwa, or that of a private directory]
     #[arg(long, value_name = "SCHEME:ID:PERMISSIONS,…", value_parser = parse_acl)]
     acl: Option<AclList>,
     /// Path of the znode
@@ -77,7 +79,7 @@ impl RegisterCommand {
         };
 
         let registration = tokio::select! {
-            registration = self.request(&client, data) => registration,
+            registration = self.register(&client, data) => registration,
             signal = signals.next_terminating() => {
                 close(&client).await;
                 return Ok(signals::die_of(signal));
@@ -119,18 +121,25 @@ impl RegisterCommand {
         }
     }
 
-    fn request(&self, client: &Client, data: Option<Bytes>) -> RegistrationRequest {
-        let mut request = client.register(&self.path, data).on_notice(print_notice);
+    async fn register(
+        &self,
+        client: &Client,
+        data: Option<Bytes>,
+    ) -> Result<Registration, RecipeError> {
+        let default = privacy::default_acl(client, &self.path).await?;
+        if default != Acl::open() {
+            // The recipe would create open ones.
+            client.create_all(path::parent(&self.path).unwrap_or("/"), default.clone()).await?;
+        }
+        let acl = self.acl.as_ref().map_or(default, |acl| acl.0.clone());
+        let mut request = client.register(&self.path, data).with_acl(acl).on_notice(print_notice);
         if self.sequential {
             request = request.sequential();
-        }
-        if let Some(acl) = &self.acl {
-            request = request.with_acl(acl.0.clone());
         }
         if let Some(wait) = self.wait {
             request = request.with_max_wait(wait);
         }
-        request
+        request.await
     }
 
     fn failure(&self, error: RecipeError) -> Failure {

@@ -15,14 +15,14 @@ use crate::cli::arguments::{
 };
 use crate::cli::failure::Failure;
 use crate::cli::output::{print_line, shell_word};
-use crate::cli::tree::{ancestry, rules};
+use crate::cli::tree::{ancestry, privacy, rules};
 
 /// Create a znode and print its path
 ///
 /// Without DATA, the znode has null data, and a mount shows it as a directory. With DATA, even if
 /// it is the empty string, a mount shows it as a file.
 ///
-/// Servers with ssl.roles give a znode in a private directory that directory's ACL by default.
+/// In a private directory, the new znode is private too, unless --acl is given.
 ///
 /// An ephemeral znode exists as long as the session that created it. With -e, the command keeps
 /// running until it gets SIGINT, SIGTERM or SIGHUP, and then deletes the znode. Append & to
@@ -63,7 +63,7 @@ pub struct CreateCommand {
     #[arg(short, long, value_name = "DURATION", value_parser = parse_duration)]
     #[arg(conflicts_with = "ephemeral")]
     ttl: Option<Duration>,
-    /// Access control list [default: world:anyone:cdrwa]
+    /// Access control list [default: world:anyone:cdrwa, or that of a private directory]
     #[arg(long, value_name = "SCHEME:ID:PERMISSIONS,…", value_parser = parse_acl)]
     acl: Option<AclList>,
     /// Create missing parents, with null data and the default ACL
@@ -77,11 +77,18 @@ impl CreateCommand {
         let data = read_data(self.data.as_ref(), self.file.as_ref(), client.request_length_max())?;
         // Catch signals before the znode exists, so that none can leave it behind.
         let signals = if self.ephemeral { Some(TerminationSignals::catch()?) } else { None };
-        let mut result = self.create(client, data.clone()).await;
+        let default = match &self.acl {
+            Some(_) if !self.parents => Vec::new(),
+            _ => privacy::default_acl(client, &self.path)
+                .await
+                .map_err(|error| Failure::operation(&self.path, error, |_| None))?,
+        };
+        let acl = self.acl.as_ref().map_or(&default, |acl| &acl.0);
+        let mut result = self.create(client, data.clone(), acl.clone()).await;
         if self.parents && matches!(&result, Err(error) if error.code() == Some(ErrorCode::NoNode))
         {
-            self.create_parents(client).await?;
-            result = self.create(client, data).await;
+            self.create_parents(client, &default).await?;
+            result = self.create(client, data, acl.clone()).await;
         }
         let of_rule = match &result {
             Err(error) if error.code() == Some(ErrorCode::NoAuth) => {
@@ -114,8 +121,12 @@ impl CreateCommand {
         Ok(())
     }
 
-    async fn create(&self, client: &Client, data: Option<Bytes>) -> Result<String, Error> {
-        let acl = self.acl.as_ref().map_or_else(Acl::open, |acl| acl.0.clone());
+    async fn create(
+        &self,
+        client: &Client,
+        data: Option<Bytes>,
+        acl: Vec<Acl>,
+    ) -> Result<String, Error> {
         let created = match self.ttl {
             Some(ttl) => client.create_ttl(&self.path, data, acl, self.mode(), ttl).await,
             None => client.create(&self.path, data, acl, self.mode()).await,
@@ -136,13 +147,13 @@ impl CreateCommand {
     }
 
     /// Creates the missing ancestors with pipelined requests.
-    async fn create_parents(&self, client: &Client) -> Result<(), Failure> {
+    async fn create_parents(&self, client: &Client, acl: &[Acl]) -> Result<(), Failure> {
         let ancestors: Vec<_> =
             ancestry(&self.path).skip(1).take_while(|path| *path != "/").collect();
         let creations: Vec<_> = ancestors
             .iter()
             .rev()
-            .map(|path| (path, client.create(path, None, Acl::open(), CreateMode::Persistent)))
+            .map(|path| (path, client.create(path, None, acl.to_vec(), CreateMode::Persistent)))
             .collect();
         for (path, creation) in creations {
             match creation.await {

@@ -4,11 +4,12 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use znodefs::client::{Client, Error, Operations};
-use znodefs::{Acl, CreateMode, ErrorCode};
+use znodefs::{CreateMode, ErrorCode};
 
 use crate::cli::arguments::{parse_path, read_data};
 use crate::cli::failure::Failure;
 use crate::cli::output::shell_word;
+use crate::cli::tree::privacy;
 
 /// Replace a znode's data
 ///
@@ -52,7 +53,10 @@ impl SetCommand {
         // Retry if another client creates or deletes the znode between the two requests.
         while self.create && failed_with(&result, ErrorCode::NoNode) {
             let mode = CreateMode::Persistent;
-            result = client.create(&self.path, data.clone(), Acl::open(), mode).await.map(drop);
+            result = match privacy::default_acl(client, &self.path).await {
+                Ok(acl) => client.create(&self.path, data.clone(), acl, mode).await.map(drop),
+                Err(error) => Err(error),
+            };
             if failed_with(&result, ErrorCode::NoNode) {
                 break;
             }
