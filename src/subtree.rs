@@ -24,7 +24,7 @@ mod writes;
 
 pub use archive::{Archive, Entry, Original, Value};
 pub use author::is_masked;
-pub use exposure::exposure_warning;
+pub use exposure::{EXPOSURE_ADVICE, exposure};
 pub use plan::{Change, Existing, Plan};
 pub use writer::{Checked, Writer};
 

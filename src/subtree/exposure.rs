@@ -4,12 +4,15 @@
 use crate::wire::role::rule;
 use crate::{Acl, Permissions, escape, metadata};
 
-/// The greatest number of paths in the warning.
+/// The greatest number of paths in the message.
 const NAMED_MAX: usize = 10;
 
-/// Returns a warning if some of these znodes, each with its ACL in a closed ensemble, have a mode
-/// for their owner alone, although every host can read them.
-pub fn exposure_warning<'a, P: AsRef<str>>(
+/// Follows the result of [`exposure`], if the user has accepted that.
+pub const EXPOSURE_ADVICE: &str = "(set a rule with 'znode access' before other hosts connect)";
+
+/// Names those of these znodes, each with its ACL in a closed ensemble, whose modes keep other users
+/// out, although every host can read them.
+pub fn exposure<'a, P: AsRef<str>>(
     znodes: impl IntoIterator<Item = (P, &'a [Acl])>,
 ) -> Option<String> {
     let mut exposed = znodes.into_iter().filter(|(_, acl)| is_exposed(acl));
@@ -21,8 +24,7 @@ pub fn exposure_warning<'a, P: AsRef<str>>(
     };
     (!named.is_empty()).then(|| {
         format!(
-            "warning: every host can read these, although their modes admit only the owner: \
-             {}{others} (set a rule with 'znode access' before other hosts connect)",
+            "every host can read these, although their modes keep other users out: {}{others}",
             escape::whole(&named)
         )
     })
@@ -33,5 +35,5 @@ fn is_exposed(acl: &[Acl]) -> bool {
         |entry: &Acl| entry.scheme == "world" && entry.permissions.0 & Permissions::READ.0 != 0;
     acl.iter().any(admits_all)
         && !rule::is_ruled(acl)
-        && metadata::mode(acl).is_some_and(|mode| mode & 0o077 == 0)
+        && metadata::mode(acl).is_some_and(|mode| mode & 0o004 == 0)
 }

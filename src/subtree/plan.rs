@@ -7,7 +7,7 @@ use super::archive::{Archive, Entry, Value};
 use super::author::{Author, is_masked};
 use super::counter::counter_of;
 use super::existing::{has_other_type, has_replaced_directory, is_held, is_other_ttl_lock};
-use super::exposure::exposure_warning;
+use super::exposure::{EXPOSURE_ADVICE, exposure};
 use super::inheritance::AclInheritance;
 use super::read::{TreeReader, Znode};
 use super::review::{AccessReview, Placement};
@@ -223,10 +223,15 @@ impl<'a> Plan<'a> {
         self.review.warning()
     }
 
-    /// In a closed ensemble, returns the [warning](exposure_warning) for the znodes that get an ACL.
+    /// Returns a warning if a forced plan opens private files.
     pub fn exposure(&self) -> Option<String> {
+        Some(format!("warning: {} {EXPOSURE_ADVICE}", self.exposed()?))
+    }
+
+    /// In a closed ensemble, returns the [`exposure`] of the znodes that get an ACL.
+    fn exposed(&self) -> Option<String> {
         self.inheritance.as_ref()?;
-        exposure_warning(self.changes.iter().filter_map(|(path, change)| match change {
+        exposure(self.changes.iter().filter_map(|(path, change)| match change {
             Change::Create(entry) | Change::Recreate(_, entry) => {
                 Some((path, self.acl_of_new(path, entry)))
             }
@@ -237,7 +242,7 @@ impl<'a> Plan<'a> {
 
     /// Lists who would gain access, and the rules that would be lost, unless the plan is forced.
     pub fn objection(&self) -> Option<String> {
-        if self.is_forced { None } else { self.review.objection() }
+        if self.is_forced { None } else { self.review.objection().or_else(|| self.exposed()) }
     }
 
     /// Fails if there is an [objection](Plan::objection).

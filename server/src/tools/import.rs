@@ -22,7 +22,7 @@ use crate::tools::error::ToolError;
 use crate::tools::file_type::FileType;
 use crate::tools::report::say;
 use crate::tools::report::timestamp;
-use crate::tools::restore::{create_target, lock_empty};
+use crate::tools::restore::{check_exposure, create_target, lock_empty};
 
 /// How long the clients can continue their sessions after the import. Their timeouts count only
 /// while replicas run.
@@ -51,6 +51,10 @@ pub(crate) struct ImportArguments {
     /// lost
     #[arg(long)]
     accept_damage: bool,
+
+    /// Go on although a closed ensemble would let all its hosts read files of mode 600
+    #[arg(long)]
+    force: bool,
 }
 
 /// Runs `znoded import`.
@@ -65,6 +69,7 @@ pub(crate) fn run(arguments: &ImportArguments) -> Result<(), ToolError> {
         state::rebuild(&files, arguments.accept_damage)?;
     files.check_unchanged()?;
     refuse_used(&files)?;
+    let warning = if location.is_closed { check_exposure(&tree, arguments.force)? } else { None };
     let ensemble_id = ensemble_id(&tree);
     let epoch = files.epoch().max(tree.last_applied().epoch()).max(Epoch(1));
     let identity = ReplicaIdentity { ensemble_id, replica_id };
@@ -86,8 +91,8 @@ pub(crate) fn run(arguments: &ImportArguments) -> Result<(), ToolError> {
         write_my_id(&location.data_dir, replica_id)?;
     }
 
-    for damage in &damage {
-        say!("accepted: {damage}");
+    for line in damage.iter().map(|damage| format!("accepted: {damage}")).chain(warning) {
+        say!("{line}");
     }
     let size = TreeSize::of(&tree);
     let verified = if is_verified { ", verified with ZooKeeper's digest" } else { "" };

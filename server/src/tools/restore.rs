@@ -18,7 +18,7 @@ use clap::Args;
 use znodefs::Zxid;
 use znodefs::connection::ConnectionArguments;
 use znodefs::program::dry_run;
-use znodefs::subtree::exposure_warning;
+use znodefs::subtree::{EXPOSURE_ADVICE, exposure};
 use znodefs_core::tree::DataTree;
 
 use super::backup::UNDO_HELP;
@@ -76,7 +76,7 @@ pub(crate) struct RestoreArguments {
     replace: bool,
 
     /// Go on although hosts would gain access, or a saved rule would not return
-    #[arg(long, requires = "online")]
+    #[arg(long)]
     force: bool,
 
     /// If DIR has the data of an ensemble that began after FILE, move it aside; if it was restored
@@ -158,6 +158,9 @@ fn restore_offline(
         Some(ExistingData::Unrelated(location)) => Some(location),
         Some(ExistingData::Nothing) | None => None,
     };
+    // Looking into a pipe would consume it.
+    let is_closed = arguments.closed || path.is_file() && Location::named(path)?.is_closed;
+    let warning = if is_closed { check_exposure(&tree, arguments.force)? } else { None };
     if arguments.dry_run {
         say!("{}", dry_run::announcement(path, last));
         return Ok(());
@@ -196,14 +199,23 @@ fn restore_offline(
          ephemeral znodes",
         TreeSize::of(&tree).znodes
     );
-    if arguments.closed || location.is_closed {
-        let znodes = tree.nodes().map(|node| (node.path(), &node.acl()[..]));
-        if let Some(warning) = &exposure_warning(znodes) {
-            say!("{data_dir}: {warning}");
-        }
+    if let Some(warning) = warning {
+        say!("{data_dir}: {warning}");
     }
     describe_replica(arguments, &location, identity, &tree);
     Ok(())
+}
+
+/// Fails if a closed ensemble would open the private files of a tree to all its hosts. Returns a
+/// warning if the user accepts that, or if the tree's own ensemble did so too.
+pub(super) fn check_exposure(tree: &DataTree, force: bool) -> Result<Option<String>, ToolError> {
+    match exposure(tree.nodes().map(|node| (node.path(), &node.acl()[..]))) {
+        Some(exposed) if !force && !subtree::has_roles(tree) => Err(ToolError::Failed(format!(
+            "nothing was changed: in a closed ensemble, {exposed} (add --force, and set a rule with \
+             'znode access' before other hosts connect)"
+        ))),
+        exposed => Ok(exposed.map(|exposed| format!("warning: {exposed} {EXPOSURE_ADVICE}"))),
+    }
 }
 
 /// Prints what has been created, and the next steps.

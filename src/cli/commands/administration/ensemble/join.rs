@@ -53,6 +53,9 @@ pub struct JoinCommand {
     /// standard input, after the bundle
     #[arg(long, value_name = "BACKUP")]
     restore: Option<PathBuf>,
+    /// Restore a backup of an open ensemble although all hosts could then read its files of mode 600
+    #[arg(long, requires = "restore")]
+    force: bool,
     /// After 'znode ensemble rebuild', start the replica with an empty tree instead of a backup
     #[arg(long, conflicts_with = "restore")]
     empty: bool,
@@ -125,7 +128,8 @@ impl JoinCommand {
         }
         let piped = self.read_piped_backup()?;
         let backup = piped.as_ref().map(NamedTempFile::path).or(self.restore.as_deref());
-        let restore = backup.map(|backup| Restore::check(backup, &bundle, &installation.data));
+        let restore =
+            backup.map(|backup| Restore::check(backup, &bundle, &installation.data, self.force));
         let restore = restore.transpose()?;
 
         let has_units = self.root.is_none() && machine::has_units();

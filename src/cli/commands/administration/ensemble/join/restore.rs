@@ -35,13 +35,19 @@ pub(super) struct Restore {
     data: PathBuf,
     server_id: u8,
     ensemble_id: String,
+    force: bool,
     /// Whether the replica has not been restored from it already.
     pub is_needed: bool,
 }
 
 impl Restore {
     /// Reads the whole backup and the present data, and changes nothing.
-    pub(super) fn check(backup: &Path, bundle: &Bundle, data: &Path) -> Result<Restore, Failure> {
+    pub(super) fn check(
+        backup: &Path,
+        bundle: &Bundle,
+        data: &Path,
+        force: bool,
+    ) -> Result<Restore, Failure> {
         let server_id = bundle.server_id.ok_or_else(|| {
             Failure::usage("--restore is for the bundle of a replica: other hosts have no data")
         })?;
@@ -53,6 +59,7 @@ impl Restore {
             data: data.into(),
             server_id,
             ensemble_id,
+            force,
             is_needed: true,
         };
         restore.is_needed = dry_run::would_restore(&restore.znoded(&["--dry-run"])?);
@@ -77,6 +84,7 @@ impl Restore {
         let output = Command::new(program)
             .args(["restore", "--displace", "--closed", "--ensemble-id", &self.ensemble_id])
             .args(["--id", &self.server_id.to_string()])
+            .args(self.force.then_some("--force"))
             .args(options)
             .arg("--")
             .args([&self.backup, &self.data])
