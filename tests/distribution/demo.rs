@@ -36,9 +36,13 @@ impl Place {
 
     /// Starts a demo, and waits for its instructions.
     pub fn start(&self) -> Process {
+        self.start_with(&[])
+    }
+
+    pub fn start_with(&self, arguments: &[&str]) -> Process {
         let log = self.directory.join("output");
         std::fs::write(&log, "").unwrap();
-        let mut demo = Process::spawn(&mut self.command(&binary("znode")), &log);
+        let mut demo = Process::spawn(self.command(&binary("znode")).args(arguments), &log);
         wait_until("the demo has started", LIMIT, || {
             assert_eq!(demo.exit_status(), None);
             demo.log_text().contains("Ctrl-C")

@@ -6,6 +6,7 @@ mod demo;
 mod help;
 mod installed;
 mod manual;
+mod other_users;
 mod quickstart;
 mod terminal;
 mod tour;

@@ -4,7 +4,9 @@ use std::process::Command;
 
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::reaper::Reaper;
-use znodefs_tests::{Directory, Ran, Server, Shell, Znoded, binary, free_port, mount_table};
+use znodefs_tests::{
+    Directory, Feature, Ran, Server, Shell, Znoded, binary, free_port, mount_table,
+};
 
 /// A directory with its own data and port.
 struct Newcomer {
@@ -52,6 +54,21 @@ impl Drop for Newcomer {
         if mount_table::is_anything_mounted_below(&self.directory) {
             self.reaper.reap();
         }
+    }
+}
+
+#[test]
+fn a_port_is_only_a_port_and_an_address_admits_all_users() {
+    if !Feature::Root.is_available() {
+        return;
+    }
+    let newcomer = Newcomer::new();
+    let port = newcomer.shell.sh("printf $ZNODE_PORT").ok().parse().unwrap();
+    let address = format!("127.0.0.1:{port}");
+    for (arguments, users) in [(&[][..], &[0][..]), (&["--listen", &address], &[0, 1001, 65534])] {
+        newcomer.quickstart(arguments).ok();
+        assert_eq!(crate::other_users::admitted_users(port), users);
+        newcomer.quickstart(&["--stop"]).ok();
     }
 }
 

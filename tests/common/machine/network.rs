@@ -88,6 +88,25 @@ impl Network {
         format!("10.77.{node}.2")
     }
 
+    /// Gives a node another address with the length of its prefix, such as `2001:db8:1::7/64`, from
+    /// which it then connects. All its packets still pass the router.
+    pub fn add_address(&self, node: u8, prefixed: &str) {
+        let (router, name) = (self.name("router"), self.name(&node.to_string()));
+        let address = prefixed.split('/').next().expect("an address");
+        let (mut near, mut far, mut flags) =
+            (self.address(node), format!("10.77.{node}.1"), "noprefixroute");
+        if address.contains(':') {
+            (near, far, flags) = ("fe80::2".into(), "fe80::1".into(), "noprefixroute nodad");
+            ip(&format!("-n {router} addr replace {far}/64 dev to{node} nodad"));
+            ip(&format!("-n {name} addr replace {near}/64 dev eth0 nodad"));
+            let forwarding = "/proc/sys/net/ipv6/conf/all/forwarding";
+            self.inside("router", || std::fs::write(forwarding, "1")).expect("a router");
+        }
+        ip(&format!("-n {name} addr add {prefixed} dev eth0 {flags}"));
+        ip(&format!("-n {name} route replace default via {far} dev eth0 src {address}"));
+        ip(&format!("-n {router} route add {address} via {near} dev to{node}"));
+    }
+
     fn namespace(&self, node: &str) -> File {
         let path = format!("/run/netns/{}", self.name(node));
         File::open(&path).unwrap_or_else(|error| panic!("{path}: {error}"))

@@ -9,6 +9,7 @@ mod local_sessions;
 mod membership;
 mod network_backup;
 mod operator;
+mod public_addresses;
 mod restrictions;
 mod roles;
 mod secret;
