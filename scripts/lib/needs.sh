@@ -48,7 +48,7 @@ install_needs() {
     need '^(crash::sync_before_(exit|reply)|host_faults::readiness|mirror::disks|mounting::(system_errors|take_over)|production::operators::messages|tools::no_exchange)::' strace
     need '^(coordination::lock|mounting::units)::' procps
     need '^mounting::(fstab|units)::' systemd
-    need '^(chaos|ensemble::faults::(full_links|known_failures|reachability|steadiness)|mounting::embedded|production::(operators::warnings|setup))::' iproute2
+    need '^(chaos|ensemble::(public_addresses|faults::(full_links|known_failures|reachability|steadiness))|mounting::embedded|production::(operators::warnings|setup))::' iproute2
     need '^(chaos|ensemble::faults::frozen_disk|mirror::disks|mounting::(seal|units))::' e2fsprogs
     need '^(host_faults::machine|production::setup|upgrade::stored)::' faketime
     need '^upgrade::stored::' iproute2 xz-utils

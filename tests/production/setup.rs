@@ -8,4 +8,5 @@ mod guide;
 mod machines;
 mod old_directory;
 mod running;
+mod secrets;
 mod status;

@@ -108,7 +108,7 @@ fn a_leader_that_is_cut_off_shows_only_commits_and_keeps_them_before_a_gap() {
     });
     production.ensemble.kill_at_once(&others);
     client.abandon();
-    for options in ["--to 1ms", ""] {
+    for options in ["--to 1ms", "--accept-stale"] {
         let ran = value_in_backup(&production, leader, options);
         ran.ends_saying(0, &["may be behind", "no quorum", "left out"]);
         assert!(ran.ok().contains("/t \"committed\""), "{options}");
@@ -117,7 +117,8 @@ fn a_leader_that_is_cut_off_shows_only_commits_and_keeps_them_before_a_gap() {
     let listed = on_member(&production, leader, history);
     assert!(listed.stderr.contains("may be behind") && !listed.ok().contains("proposed"));
     production.ensemble.kill(leader);
-    value_in_backup(&production, leader, "").ends_saying(0, &["may not be committed", "included"]);
+    value_in_backup(&production, leader, "--accept-stale")
+        .ends_saying(0, &["may not be committed", "included"]);
 
     for id in &others {
         production.ensemble.start_member(*id);

@@ -535,6 +535,17 @@ fn a_refusal_from_a_remembered_address_starts_no_probe() {
     client.lose_connection();
     assert!(client.stream().is_empty());
 
+    // A server that opens another session gets no credentials.
+    client.greet();
+    let other = ConnectResponse {
+        timeout_ms: 6000,
+        session_id: SessionId(7),
+        ..ConnectResponse::invalid_session(Some(false))
+    };
+    assert!(client.answer_greeting(other).is_err());
+    client.lose_connection();
+    assert!(client.stream().is_empty());
+
     // A probe would use up the answer of a slow name server, and never learn of the expiry.
     client.session.doubts_server = false;
     assert_eq!(client.greet().session_id, SessionId(0xabc));

@@ -33,6 +33,24 @@ fn an_export_is_sorted_text_without_ephemerals(service: &Service) {
     service.sh("znode export /missing").says_only(1, &["/missing: no such znode"]);
 }
 
+fn a_queue_continues_after_an_export_and_an_import(service: &Service) {
+    let script = "set -e; znode create /a; znode create /a/plain
+        for queue in full drained; do
+            znode create /a/$queue; for n in 0 1 2 3 4 5; do znode create -s /a/$queue/item- x; done
+        done
+        for n in 0 1 2 5; do znode rm /a/full/item-000000000$n; done
+        for n in 0 1 2 3 4 5; do znode rm /a/drained/item-000000000$n; done
+        znode create /a/gone; znode rm /a/gone";
+    service.sh(script).ok();
+    assert_eq!(service.sh("znode export /a").ok().matches("counter").count(), 2);
+    let script =
+        "set -e; znode export /a | znode import /b; znode export /b | cmp - <(znode export /a)
+        znode export /a | grep -v counter | znode import /old
+        for queue in b/full b/drained old/full; do znode create -s /$queue/item-; done";
+    let next = "/b/full/item-0000000006\n/b/drained/item-0000000006\n/old/full/item-0000000005\n";
+    assert_eq!(service.sh(script).ok(), next);
+}
+
 fn an_incomplete_export_cannot_be_imported(service: &Service) {
     let create = "znode create -p --auth digest:ann:pw --acl world:anyone:r,auth::cdrwa /a/mine x";
     service.sh(&format!("{create}; znode create -p /b/kept")).ok();
@@ -225,6 +243,7 @@ fn an_acl_is_set_on_a_whole_subtree(service: &Service) {
 
 on_znoded![|server| &super::Service::of(server);
     an_export_is_sorted_text_without_ephemerals,
+    a_queue_continues_after_an_export_and_an_import,
     an_incomplete_export_cannot_be_imported,
     an_import_that_fails_changes_nothing,
     a_dry_run_shows_what_an_import_changes,

@@ -223,3 +223,14 @@ fn listings_follow_local_changes_of_unreadable_files() {
     let script = "mkdir d; cd d; touch a; ls; umask 777; : > b; ls; rm -f b; ls";
     assert_eq!(mount.sh(script).ok(), "a\na\nb\na\n");
 }
+
+#[test]
+fn a_chmod_that_cannot_be_stored_fails_if_it_takes_rights_away() {
+    let server = Znoded::start();
+    let create = format!("{} -s {} create", binary("znode").display(), server.address());
+    Shell::new(Path::new("/")).sh(&format!("{create} --acl world:anyone:cdrw /f x")).ok();
+    let mount = Mount::of(&server.address(), &["-o", "umask=022"]);
+    mount.sh("chmod 600 f").fails("Permission denied");
+    assert_eq!(mount.sh("chmod 644 f && chmod +x f && stat -c %a f").ok(), "644\n");
+    Mount::of(&server.address(), &["-o", "nometadata"]).sh("chmod 600 f").ok();
+}

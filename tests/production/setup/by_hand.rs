@@ -99,7 +99,10 @@ fn embedded_data_moves_into_a_closed_ensemble() {
     let Some(machines) = Machines::boot(&["zk1", "zk2", "zk3", "web1", "web2"]) else { return };
     let embedded = "mkdir mnt; znode-mount -f --listen 127.0.0.1:2181 --embedded data mnt &
         until mountpoint -q mnt; do sleep 0.1; done
-        mkdir mnt/app; echo one > mnt/app/f; chmod 755 mnt/app/f; ln -s f mnt/app/link; kill $!; wait";
+        mkdir mnt/app; echo one > mnt/app/f; chmod 755 mnt/app/f; ln -s f mnt/app/link
+        (umask 077; echo x > mnt/app/secret); kill $!; wait";
+    let page = read("docs/ensemble.md");
+    let steps = page.split_once(FROM_ONE_REPLICA).unwrap().1;
     machines.sh("zk1", embedded).ok();
     let naive = "cp -a data copy; echo 1 > copy/myid
         printf '%s\n' dataDir=copy 'server.1=zk1:2888:3888;2181' server.2=zk2:2888:3888 > cfg; znoded cfg";
@@ -109,7 +112,8 @@ fn embedded_data_moves_into_a_closed_ensemble() {
         for h in zk1 zk2 zk3 web2; do ssh $h znode ensemble join - < prod/$h.bundle; done
         ssh web1 znode ensemble join --mount /mnt/zk - < prod/web1.bundle";
     machines.sh("admin", set_up).ok();
-    follow(&machines, read("docs/ensemble.md").split_once(FROM_ONE_REPLICA).unwrap().1);
+    follow(&machines, steps);
+    machines.sh("web2", "znode get /app/secret").fails("not permitted");
     let script = "sync -d /mnt/zk; cd /mnt/zk/app; echo two >> link; cat f; stat -c %a f";
     assert_eq!(machines.sh("web1", script).ok(), "one\ntwo\n755\n");
     machines.sh("web2", "znode set /app/f x").fails("not permitted");
@@ -127,24 +131,35 @@ fn embedded_data_moves_into_a_closed_ensemble() {
 }
 
 #[test]
-fn a_restore_warns_of_private_modes_that_no_rule_enforces() {
+fn a_restore_opens_private_files_only_on_request() {
     let Some(machines) = Machines::boot(&["zk1", "web1"]) else { return };
     let embedded = "mkdir mnt; znode-mount -f --listen 127.0.0.1:2181 --embedded data mnt &
         until mountpoint -q mnt; do sleep 0.1; done
-        mkdir mnt/app; echo x > mnt/app/open; (umask 077; echo x > mnt/app/secret); kill $!; wait
+        mkdir mnt/app; echo x > mnt/app/open; (umask 077; echo x > mnt/app/secret)
+        znode export /app > text; kill $!; wait
         znoded backup data all; znoded restore all standalone";
     assert!(!machines.sh("zk1", embedded).ok().contains("warning"));
-    let warning = "their modes admit only the owner: /app/secret (set a rule with 'znode access'";
+    let exposed = "their modes keep other users out: /app/secret (";
 
-    let join = "znode ensemble init prod zk1; znode ensemble add prod web1
-        ssh zk1 cat all | cat prod/zk1.bundle - | ssh zk1 znode ensemble join --restore - -
-        ssh web1 znode ensemble join - < prod/web1.bundle";
-    let said = machines.sh("admin", join).ok();
-    assert!(said.contains(warning), "{said}");
-    for restore in ["--servers zk1:2281", "--path /app"] {
-        let said =
-            machines.sh("zk1", &format!("znode rm -r /app; znoded restore all {restore}")).ok();
-        assert!(said.contains(warning), "{said}");
+    machines.sh("admin", "znode ensemble init prod zk1; znode ensemble add prod web1").ok();
+    let join =
+        "ssh zk1 cat all | cat prod/zk1.bundle - | ssh zk1 znode ensemble join --restore - -";
+    machines.sh("admin", join).ends_saying(1, &[exposed, "add --force"]);
+    assert_eq!(machines.sh("zk1", "ls -A /var/lib/znodefs").ok(), "");
+    let forced = format!("{join} --force; ssh web1 znode ensemble join - < prod/web1.bundle");
+    assert!(machines.sh("admin", &forced).ok().contains(exposed));
+    // A backup of the closed ensemble opens nothing that was closed.
+    let own = "znoded backup /etc/znodefs/zoo.cfg own; znoded restore --closed own copy";
+    machines.sh("zk1", own).ok();
+    for restore in [
+        "znoded restore all --servers zk1:2281",
+        "znoded restore all --path /app",
+        "znode import /app text",
+    ] {
+        machines.sh("zk1", &format!("znode rm -r /app; {restore}")).fails(exposed);
+        machines.sh("zk1", "znode stat /app").fails("no such znode");
+        let said = machines.sh("zk1", &format!("{restore} --force 2>&1")).ok();
+        assert!(said.contains(exposed), "{said}");
     }
     assert_eq!(machines.sh("web1", "znode get /app/secret").ok(), "x\n");
 

@@ -1,5 +1,7 @@
 //! The loss of all replicas, an administrator's directory from an older backup, and old bundles.
 
+use znodefs_tests::binaries::source_directory;
+
 use super::machines::Machines;
 use super::running::{ADMIN, joined};
 
@@ -70,6 +72,62 @@ fn an_ensemble_is_rebuilt_under_other_names() {
         )
         .fails("revoked");
     is_refused(&machines, "old/web1.bundle", "older list of replicas");
+}
+
+#[test]
+fn a_rebuilt_ensemble_begins_an_empty_tree_only_on_request() {
+    let Some(machines) = joined(1) else { return };
+    machines.sh("web1", "echo kept > /mnt/zk/f").ok();
+    machines.sh("admin", BACK_UP).ok();
+    lose(&machines, &["zk1"]);
+    machines.sh("admin", "znode ensemble rebuild prod zk1 zk2 zk3").ok();
+    let join = |host: &str, options: &str| {
+        machines.sh(
+            "admin",
+            &format!("ssh {host} znode ensemble join {options} - < prod/{host}.bundle"),
+        )
+    };
+    join("zk1", "").ends_saying(1, &["--restore", "--empty"]);
+    assert_eq!(machines.sh("zk1", "ls -A /var/lib/znodefs").ok(), "");
+
+    // A replica with data, a new disk in an ensemble that serves, and a client.
+    let restore = "cat prod/$h.bundle backup | ssh $h znode ensemble join --restore - -";
+    machines.sh("admin", &format!("h=zk1; {restore}")).ok();
+    join("zk1", "").ok();
+    machines.sh("admin", &format!("h=zk2; {restore}")).ok();
+    machines.until("zk1", "znode get /f");
+    join("zk3", "").ok();
+    machines.until("zk3", "znode -s zk3:2281 get /f");
+    join("web2", "").ok();
+
+    lose(&machines, &["zk1", "zk2", "zk3"]);
+    for host in ["zk1", "zk2", "zk3"] {
+        join(host, "--empty").ok();
+    }
+    machines.until("zk1", "znode ls / && ! znode stat /f");
+}
+
+#[test]
+fn the_nightly_backup_keeps_the_last_one_while_its_member_does_not_serve() {
+    let Some(machines) = joined(2) else { return };
+    let page = std::fs::read_to_string(source_directory().join("docs/backup.md")).unwrap();
+    let nightly = page.lines().find(|line| line.contains("nightly.new")).unwrap();
+    let nightly = nightly.trim_start_matches("admin$ ");
+    machines.sh("admin", &format!("{nightly}; cp nightly.znodefs last")).ok();
+    machines.sh("web1", "echo later > /mnt/zk/f").ok();
+    // As from a container beside that of the replica.
+    machines
+        .sh("zk1", "unshare --pid --fork --mount-proc znoded backup /etc/znodefs/zoo.cfg beside")
+        .ok();
+
+    machines.sh("zk2", "systemctl stop znoded").ok();
+    machines.until("zk1", "test -e /var/lib/znodefs/znodefs-1/cutOff");
+    machines.sh("admin", nightly).ends_saying(1, &["no quorum", "--accept-stale"]);
+    machines.sh("zk1", "systemctl stop znoded").ok();
+    machines.sh("admin", nightly).ends_saying(1, &["not known to run", "--accept-stale"]);
+    machines.sh("admin", "cmp nightly.znodefs last").ok();
+    let backup = "znoded backup /etc/znodefs/zoo.cfg";
+    machines.sh("zk1", &format!("{backup} a --accept-stale; {backup} b --to 1ms")).ok();
 }
 
 #[track_caller]

@@ -67,7 +67,12 @@ fn backups_and_new_data_directories_are_durable_when_their_tool_ends() {
     host.run("backup @/data @/backup");
     host.run("restore @/backup @/restored/data");
     host.run("export --id 1 @/data @/exported/data");
-    host.run("import --accept-damage @/exported/data @/imported/data");
+    let snapshots = std::fs::read_dir(host.disk.join("exported/data/version-2")).unwrap();
+    let mut names = snapshots.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let snapshot = names.find(|name| name.starts_with("snapshot.")).unwrap();
+    host.run(&format!(
+        "import --accept-damage @/exported/data/version-2/{snapshot} @/imported/data"
+    ));
     host.run("recover --yes @/data");
 }
 

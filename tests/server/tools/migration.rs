@@ -68,8 +68,12 @@ impl Machine {
         machine
     }
 
+    pub fn shell(&self) -> Shell {
+        shell_in(&self.directory)
+    }
+
     pub fn sh(&self, script: &str) -> Ran {
-        shell_in(&self.directory).sh(script)
+        self.shell().sh(script)
     }
 
     /// Writes a `zoo.cfg` with server lines for these IDs.

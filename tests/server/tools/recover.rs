@@ -5,7 +5,7 @@ use std::process::Command;
 
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::ensemble::SERVICE_LIMIT;
-use znodefs_tests::{Directory, Ensemble, Shell, WireClient, binary};
+use znodefs_tests::{Directory, Ensemble, Shell, WireClient, binary, wait_until};
 
 use crate::damage::znoded;
 
@@ -190,6 +190,27 @@ fn a_replica_that_an_old_majority_outvotes_names_the_way_out() {
     let unit = std::fs::read_to_string(unit).unwrap();
     assert!(unit.contains(&format!("\nRestartPreventExitStatus={code}\n")), "{code}");
     assert_eq!(shell.sh(&start).code, 1);
+
+    // Members without that part of the log would send a snapshot.
+    for id in [1, 2] {
+        ensemble.add_settings(id, "snapCount=10\nhistory.retainHours=0\n");
+        ensemble.stop(id);
+        ensemble.start_member(id);
+    }
+    ensemble.wait_until_serving(1);
+    let mut client = WireClient::connect(&ensemble.address(1));
+    wait_until("the others have purged their logs", SERVICE_LIMIT, || {
+        (0..20).for_each(|_| client.set("/early", Some(b"x")));
+        shell.sh("! ls [12]/znodefs-1/$(cd 3/znodefs-1; ls log.* | head -1) | grep .").code == 0
+    });
+    drop(client);
+    for id in [1, 2] {
+        ensemble.kill(id);
+    }
+    for id in [1, 2] {
+        ensemble.start_member(id);
+    }
+    shell.sh(&format!("timeout 20 {start}")).ends_saying(1, &["`znoded recover`"]);
 
     lose_all_but(&mut ensemble, 3);
     let (data, backup) =

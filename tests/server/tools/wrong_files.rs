@@ -17,12 +17,37 @@ fn a_backup_is_read_through_gzip_and_pipes() {
         "gzip < backup > packed; znoded restore packed data",
         "cat backup | znoded restore /dev/stdin data",
         "gzip < backup | znoded restore - data",
+        "gzip < backup | dd bs=10k conv=sync iflag=fullblock > padded; znoded restore padded data",
+        "{ head -c 100 backup | gzip; tail -c +101 backup | gzip; } | znoded restore - data",
     ] {
         machine.sh(&format!("rm -rf data; {script}")).ok();
         machine.assert_serves();
     }
     machine.sh("head -c 900 packed | znoded restore - other").fails("-: damaged");
     machine.sh("head -c 900 backup | znoded restore - other").fails("-: damaged");
+}
+
+#[test]
+fn endless_input_fills_neither_the_disk_nor_the_memory() {
+    let machine = Machine::new();
+    let header = "echo znodefs export 1; echo znode .";
+    for (script, message) in [
+        ("yes | znoded restore - data", "is not a backup"),
+        ("yes | gzip | znoded restore - data", "is not a backup"),
+        ("znoded restore /dev/zero data", "damaged"),
+        ("znoded /dev/zero", "limit 4194304 bytes"),
+        ("yes | znoded import /dev/stdin data", "limit 4194304 bytes"),
+        ("echo dynamicConfigFile=/dev/zero > cfg; znoded cfg", "limit 4194304 bytes"),
+        ("znode --tls-ca /dev/zero ls /", "limit 4194304 bytes"),
+        ("znode import /a /dev/zero", "line too long"),
+        (&format!("{{ {header}; yes acl ip:10.0.0.1:r; }} | znode import /a"), "ACL too large"),
+        (
+            &format!("{{ {header}; seq -f 'znode %02000.0f' inf; }} | znode import /a"),
+            "text too large",
+        ),
+    ] {
+        machine.sh(&format!("ulimit -f 1000 -d 200000; {script}")).fails(message);
+    }
 }
 
 #[test]
@@ -50,7 +75,8 @@ fn a_lone_snapshot_is_named_with_the_command_that_imports_it() {
     for command in ["restore nightly.snap", "import nightly.snap", "restore packed"] {
         let ran = machine.sh(&format!("znoded {command} data"));
         let said = ran.fails("is a snapshot of Apache ZooKeeper");
-        machine.sh(&commands(&said)[0].replace("DIR", "data")).ok();
+        let said = machine.sh(&commands(&said)[0].replace("DIR", "data")).ok();
+        assert!(said.contains("can hold half of one"), "{said}");
         machine.assert_serves();
         machine.sh("rm -r data").ok();
     }

@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use znodefs::CreateMode;
 use znodefs::wire::ConnectRequest;
 use znodefs_tests::{
-    DebianZooKeeper, Process, Production, Ran, Server, WireClient, Znoded, free_port,
+    Background, DebianZooKeeper, Feature, Process, Production, Ran, Server, WireClient, Znoded,
+    free_port,
 };
 
-use crate::migration::{commands, refusal_in, shell_in, start_in};
+use crate::migration::{Machine, commands, refusal_in, shell_in, start_in};
 
 /// A stopped ZooKeeper server, whose `zoo.cfg` is that of the replica too.
 struct Site {
@@ -97,12 +98,13 @@ fn the_way_back_that_import_names_strands_no_client() {
 fn a_replica_refuses_to_hide_later_writes_and_names_both_choices() {
     let mut site = Site::imported();
     site.set_on_zookeeper("second");
-    site.sh(commands(&refusal_in(&site.directory))[0]).ok();
+    site.sh(&commands(&refusal_in(&site.directory))[..2].join("; ").replace("ZOO_CFG", "zoo.cfg"))
+        .ok();
     assert!(!site.assert_znoded_serves("second").contains("lacks"));
 
     site.sh("mv data/version-2 old; znoded export data data").ok();
     site.set_on_zookeeper("third");
-    site.sh(commands(&refusal_in(&site.directory))[1]).ok();
+    site.sh(commands(&refusal_in(&site.directory))[2]).ok();
     site.assert_znoded_serves("second");
 }
 
@@ -116,11 +118,12 @@ fn the_advice_also_works_if_only_the_directory_of_the_logs_is_shared() {
     site.sh("cp theirs zoo.cfg").ok();
     site.set_on_zookeeper("second");
 
-    // Packages of ZooKeeper create an empty directory.
-    site.sh("cp ours zoo.cfg; mkdir own/version-2").ok();
+    // A snapshot of an earlier layout says nothing about the present one.
+    site.sh("cp ours zoo.cfg; mkdir own/version-2; cp data/version-2/snapshot.0 own/version-2")
+        .ok();
     let refusal = refusal_in(&site.directory);
     let [set_aside, import, _] = commands(&refusal)[..] else { panic!("{refusal}") };
-    site.sh(&format!("{set_aside} && {}", import.replace(" DIR ", " data "))).ok();
+    site.sh(&format!("{set_aside} && {}", import.replace("ZOO_CFG", "theirs"))).ok();
     site.assert_znoded_serves("second");
 }
 
@@ -135,7 +138,7 @@ fn a_member_says_that_the_others_need_their_own_commands() {
     }
 
     let refusal = refusal_in(&site.directory);
-    assert!(commands(&refusal)[0].contains("import --id 2 "), "{refusal}");
+    assert!(commands(&refusal)[1].contains("import --id 2 "), "{refusal}");
     assert!(refusal.contains("on every member, each with its own --id"), "{refusal}");
 }
 
@@ -191,6 +194,44 @@ fn an_import_that_has_left_out_transactions_starts() {
     site.sh("rm $(ls -tr data/version-2/log.* | sed -n 2p) data/version-2/snapshot.[1-9]*").ok();
     site.sh("znoded import --accept-damage data data").ok();
     site.assert_znoded_serves("first");
+}
+
+#[test]
+fn no_option_imports_a_directory_without_its_logs() {
+    let site = Site::new();
+    site.sh("mkdir -p logs/version-2; mv data/version-2/log.* logs/version-2").ok();
+    for source in ["data", "--accept-damage data", "--accept-damage data/version-2/snapshot.0"] {
+        let said = site.sh(&format!("znoded import {source} own")).fails("--log-dir");
+        assert!(!said.contains("--accept-damage"), "{said}");
+    }
+    site.sh("znoded import --log-dir logs data data").ok();
+    site.assert_znoded_serves("first");
+}
+
+#[test]
+fn a_running_server_is_found_by_any_syntax_and_in_a_container() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let machine = Machine::new();
+    let server = "exec -a QuorumPeerMain bash -c 'echo running; read <> pipe'";
+    let in_container = "mount -t tmpfs none /mnt; mkdir /mnt/volume; mount --bind $OWN /mnt/volume
+        ln -s /mnt/volume /mnt/data; echo dataDir=/mnt/data > /mnt/zoo.cfg";
+    machine
+        .sh("cp -r old other; mkfifo pipe; printf '! mine\\ndataDir: o\\\\\\n  ld' > theirs")
+        .ok();
+    for (script, is_in_use) in [
+        (format!("{server} theirs"), true),
+        (format!("OWN=old; {in_container}; {server} /mnt/zoo.cfg"), true),
+        (format!("OWN=other; {in_container}; {server} /mnt/zoo.cfg"), false),
+    ] {
+        let shell = machine.shell().variable("SCRIPT", &script);
+        let running = Background::in_shell(&shell, r#"exec unshare --mount bash -ec "$SCRIPT""#);
+        running.wait_for("running");
+        let ran = machine.sh("rm -rf data; znoded import old data");
+        assert_eq!(ran.stderr.contains("in use by ZooKeeper"), is_in_use, "{script}: {ran:?}");
+        assert_eq!(ran.code != 0, is_in_use);
+    }
 }
 
 #[test]

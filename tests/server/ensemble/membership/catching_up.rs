@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::runtime::Runtime;
 use znodefs::client::Operations;
-use znodefs_tests::Ensemble;
 use znodefs_tests::deadline::pause;
+use znodefs_tests::{Ensemble, WireClient};
 
 use crate::load::{Load, assert_nothing_is_lost, client_of, create};
 
@@ -57,6 +57,31 @@ fn a_late_follower_catches_up_from_memory_and_from_the_log() {
     ensemble.start_member(late);
     ensemble.wait_until_serving(late);
     assert_has(&runtime, &ensemble, late, "/much", 12_000);
+}
+
+/// Lets a follower miss 150 MB of writes to this many znodes. Returns the ensemble and the follower.
+fn after_a_gap(znodes: usize) -> (Ensemble, u8) {
+    let mut ensemble = Ensemble::start_with(3, 0, "snapSizeLimitInKb=1000000\nforceSync=no\n");
+    let late = ensemble.follower();
+    let mut client = WireClient::connect(&ensemble.address(ensemble.leader()));
+    let value = vec![7; 1_000_000];
+    (0..znodes).for_each(|number| client.create(&format!("/{number}"), Some(&value)));
+    WireClient::connect(&ensemble.address(late)).create("/seen", None);
+    ensemble.stop(late);
+    (0..150).for_each(|number| client.set(&format!("/{}", number % znodes), Some(&value)));
+    client.create("/last", None);
+    ensemble.start_member(late);
+    ensemble.wait_until_serving(late);
+    assert!(WireClient::connect(&ensemble.address(late)).stat("/last").is_some());
+    (ensemble, late)
+}
+
+#[test]
+fn a_follower_gets_a_snapshot_only_if_that_is_much_smaller_than_its_gap() {
+    for (znodes, gets_snapshot) in [(2, true), (50, false)] {
+        let (ensemble, late) = after_a_gap(znodes);
+        assert_eq!(ensemble.log_text(late).contains("installed snapshot"), gets_snapshot);
+    }
 }
 
 /// Wipes a follower, which then receives a snapshot, with or without concurrent writes.

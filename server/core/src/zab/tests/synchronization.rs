@@ -47,6 +47,26 @@ fn a_follower_gets_the_missing_entries() {
 }
 
 #[test]
+fn a_long_history_leaves_memory_once_it_is_durable_and_is_delivered_from_the_log() {
+    let mut replica = Replica::new(3, 3, 1, &recovered(1, 1, Zxid::ZERO, Zxid::ZERO));
+    replica.zab.state.settings.window_entries = 2;
+    replica.follow(2);
+    replica.packet_and_sync(9, Packet::LeaderInfo { epoch: Epoch(2), counts: true });
+    replica.packet(9, Packet::Diff { zxid: Zxid::ZERO });
+    let history: Vec<LogEntry> = (1..=9).map(|counter| entry(1, counter)).collect();
+    replica.packet(9, proposal(&history[..5]));
+    assert_eq!(replica.zab.state.window.base(), Zxid::ZERO);
+    replica.packet_and_sync(9, proposal(&history[5..]));
+    assert_eq!(replica.zab.state.window.base(), zxid(1, 7));
+
+    replica.packet_and_sync(9, Packet::NewLeader { epoch: Epoch(2) });
+    let effects = replica.packet(9, Packet::UpToDate { committed: zxid(1, 9) });
+    let from_log = |effect: &Effect| matches!(effect, Effect::DeliverFromLog { after: Zxid::ZERO, through } if *through == zxid(1, 7));
+    assert!(effects.iter().any(from_log), "{effects:?}");
+    assert_eq!(delivered(&effects).last(), Some(&zxid(1, 9)));
+}
+
+#[test]
 fn an_empty_follower_gets_all_entries_in_memory() {
     let packets = sync_with(&mut leader_with_window(), Zxid::ZERO);
     assert_eq!(packets.len(), 3);
