@@ -237,7 +237,7 @@ fn the_last_release_never_widens_a_rule() {
     let old = production.host("web1").mount_by(&release.binary("znode-mount"), "", &[]);
     old.sh("set -e; echo x | tee db/a b; chmod 666 db/a; mv b db; mkdir db/d; flock db/a true")
         .ok();
-    old.sh(private).ok();
+    old.sh("set -e; chmod 600 db/a; umask 077; echo x > db/own").ok();
     for path in ["/db/a", "/db/b", "/db/d"] {
         assert_eq!(access(&production, path), ["ci db1 web1", "ci web1"], "{path}");
     }
@@ -253,11 +253,6 @@ fn the_last_release_never_widens_a_rule() {
     production.ensemble.set_program(release.binary("znoded"), Vec::new());
     production.ensemble.start_member(follower);
     production.ensemble.wait_until_serving(follower);
-    if knows_rules {
-        production.host("admin").sh(command).ok();
-        assert!(production.client().stat("/new").is_some());
-    } else {
-        production.host("admin").sh(command).fails("upgrade it");
-        assert_eq!(production.client().stat("/new"), None);
-    }
+    production.host("admin").sh(command).ok();
+    assert!(production.client().stat("/new").is_some());
 }
