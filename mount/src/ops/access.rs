@@ -17,7 +17,7 @@ use crate::kernel::InodeNo;
 use crate::metadata::permission::ProvedIdentities;
 use crate::metadata::{AttributeChange, CONFINED, Metadata};
 use crate::options::MountOptions;
-use crate::tree::Znode;
+use crate::tree::{Shape, Znode};
 
 /// The permission bits for access checks.
 pub(crate) mod want {
@@ -167,13 +167,18 @@ impl Access {
         self.ownership(acl, true)
     }
 
-    /// Like [`Access::ownership`], with the metadata that was already read from the ACL.
-    pub(super) fn ownership_with(
-        &self,
-        metadata: &Metadata,
-        acl: &[Acl],
-        is_directory: bool,
-    ) -> Ownership {
+    /// Like [`Access::ownership`], for what an inode of this shape shows. The metadata of a
+    /// directory does not open its `@data`, which needs the mode of a file for that.
+    pub(super) fn shown(&self, shape: Shape, metadata: &Metadata, acl: &[Acl]) -> Ownership {
+        let mut shown = self.ownership_with(metadata, acl, shape.is_directory());
+        let has_own_mode = metadata.mode.is_some_and(|mode| mode & libc::S_IFMT == libc::S_IFREG);
+        if shape == Shape::Data && !has_own_mode && znodefs::metadata::is_for_some_hosts(acl) {
+            shown.permissions &= 0o700;
+        }
+        shown
+    }
+
+    fn ownership_with(&self, metadata: &Metadata, acl: &[Acl], is_directory: bool) -> Ownership {
         Ownership {
             uid: metadata.uid.unwrap_or(self.uid),
             gid: metadata.gid.unwrap_or(self.gid),
@@ -336,7 +341,7 @@ impl Access {
     pub(super) async fn check(&self, caller: Caller, inode: &Inode, wanted: u16) -> Result<()> {
         let acl = &inode.znode.acl;
         let is_directory = inode.shape.is_directory();
-        let Ownership { uid, gid, permissions } = self.ownership(acl, is_directory);
+        let Ownership { uid, gid, permissions } = self.shown(inode.shape, &Metadata::of(acl), acl);
         // Only the ACL restricts root. Root may also execute a file that any user may execute.
         let of_root = self.identities.rights(acl).mode(is_directory) >> 6
             | u16::from(permissions & 0o111 != 0);

@@ -238,8 +238,7 @@ pub(crate) fn entry(fs: &Filesystem, view: &mut KernelView, inode: &Inode) -> Lo
         metadata.times = Some(times.of_version(stat.version));
     }
     let kind = inode.shape.file_type();
-    let Ownership { uid, gid, permissions } =
-        fs.access.ownership_with(&metadata, acl, is_directory);
+    let Ownership { uid, gid, permissions } = fs.access.shown(inode.shape, &metadata, acl);
     let perm = match kind {
         FileType::Symlink => 0o777,
         _ if inode.is_root() && fs.access.is_closed_to_others() => permissions & 0o700,

@@ -45,7 +45,14 @@ fn a_file_of_another_client_stays_closed_until_it_gets_a_mode() {
         on_mount(&machines, "web1", &script);
         assert_eq!(on_mount(&machines, "web2", "stat -c %a db/f"), "600\n", "{change}");
     }
-    on_mount(&machines, "web1", "chmod 644 db/password");
+    let script =
+        "cd db; znode create /db/z x; znode create /db/z/k; sync -d .; chown znodefs z; mv z sub";
+    on_mount(&machines, "web1", script);
+    machines
+        .sh("web2", &format!("sync -d /mnt/zk; {AS_APP} cat /mnt/zk/db/sub/z/@data"))
+        .fails("denied");
+    on_mount(&machines, "web1", "chmod 644 db/password db/sub/z/@data");
+    assert_eq!(on_mount(&machines, "web2", &format!("{AS_APP} cat db/sub/z/@data")), "x");
     assert_eq!(on_mount(&machines, "web2", &format!("{AS_APP} cat db/password")), "s3cret");
 }
 
