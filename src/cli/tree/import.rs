@@ -80,6 +80,21 @@ impl Import {
         Ok(Import { archive, typos })
     }
 
+    /// Returns whether the text leaves the ACL of a znode to the importer.
+    pub fn lacks_acls(&self) -> bool {
+        self.archive.entries.values().any(|entry| !entry.resets_acl)
+    }
+
+    /// Gives those znodes and the missing ancestors this ACL instead of the open one.
+    pub fn set_default_acl(&mut self, default: &[Acl]) {
+        let ancestors = self.archive.ancestors.iter_mut().map(|(_, entry)| entry);
+        let entries = self.archive.entries.values_mut().filter(|entry| !entry.resets_acl);
+        for entry in ancestors.chain(entries) {
+            let link_mark = entry.acl.iter().filter(|acl| metadata::is_entry(acl));
+            entry.acl = default.iter().chain(link_mark).cloned().collect();
+        }
+    }
+
     /// Finds the changes that make the tree equal to the text. With `prune`, they delete what the
     /// text lacks.
     pub async fn compare(

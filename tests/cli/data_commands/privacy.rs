@@ -6,16 +6,17 @@ use crate::znode::Service;
 
 fn a_new_znode_in_a_private_directory_is_private(service: &Service) {
     let ann = "znode() { command znode --auth digest:ann:pw \"$@\"; }";
-    let script = "set -e; znode create --acl auth::cdrwa /private; znode create /open
+    let script = "set -e; znode create --acl auth::cdrwa /private; znode create -p /open/x/k x
         for top in /private /open; do
             znode create $top/a x; znode create -p $top/b/c x; znode create -s $top/b/ x
             znode set --create $top/d x; printf 'create %s\\n' $top/e $top/e/f | znode txn
+            znode export --no-acl /open/x | znode import $top/i/j
             znode register $top/g/h sh -c '! znode get $ZNODE_REGISTERED_PATH' 2>&1 || echo readable
         done
         znode create --acl world:anyone:r /private/wanted x";
     let said = service.sh(&format!("{ann}; {script}")).ok();
     assert_eq!((said.matches("not permitted").count(), said.matches("readable").count()), (1, 1));
-    for path in ["a", "b", "b/c", "b/0000000001", "d", "e", "e/f", "g"] {
+    for path in ["a", "b", "b/c", "b/0000000001", "d", "e", "e/f", "g", "i", "i/j", "i/j/k"] {
         service.sh(&format!("znode get /private/{path}")).fails("not permitted");
         service.sh(&format!("znode get /open/{path} && {ann}; znode get /private/{path}")).ok();
     }

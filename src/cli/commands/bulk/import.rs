@@ -13,6 +13,7 @@ use crate::cli::connector::Connector;
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::{Progress, print_line};
 use crate::cli::tree::import::{Import, failure, write};
+use crate::cli::tree::privacy;
 use crate::cli::tree::text::{format_acl, format_data};
 
 /// Create or update a subtree from the text of znode export
@@ -63,8 +64,15 @@ impl ImportCommand {
             _ => ("standard input".into(), Box::new(std::io::stdin().lock())),
         };
         let length_max = connector.client_options()?.frame_length_max;
-        let text = Import::read(input, &self.path, !self.no_acl, length_max)
+        let mut text = Import::read(input, &self.path, !self.no_acl, length_max)
             .map_err(|error| Failure::failed(format!("{name}: {error}")))?;
+        if text.lacks_acls() {
+            let failed = |error| Failure::operation(&self.path, error, |_| None);
+            let ask = async |client: &Client| {
+                privacy::default_acl(client, &self.path).await.map_err(failed)
+            };
+            text.set_default_acl(&connector.with_session(ask).await?);
+        }
         let plan = connector.with_session(async |client| self.import(client, &text).await).await?;
         if self.dry_run {
             print_changes(&plan)?;
