@@ -60,8 +60,8 @@ impl Failure {
             Error::NoServer { attempts, .. }
                 if attempts.iter().any(|(_, failure)| failure.kind() == FailureKind::Closed) =>
             {
-                " (the server may have reached maxClientCnxns, maxCnxns or maxSessionsPerAddress: \
-                 see its log; or that address leads to no client port: check --servers)"
+                " (the server may have reached maxClientCnxns, maxCnxns or maxSessionsPerAddress, \
+                 or refuse this user or a public address: see its log; or that address leads to no client port: check --servers)"
             }
             Error::NoServer { attempts, .. }
                 if attempts.iter().all(|(_, failure)| has_fix(failure.kind())) =>

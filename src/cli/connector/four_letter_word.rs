@@ -23,7 +23,8 @@ pub async fn four_letter_word(
         Ok(answer) if !answer.is_empty() => Ok(answer),
         Err(error) if error.kind() != io::ErrorKind::ConnectionReset => Err(error),
         _ => Err(io::Error::other(
-            "the server closed the connection: it may have reached maxClientCnxns or maxCnxns",
+            "the server closed the connection: it may have reached maxClientCnxns or maxCnxns, \
+             or refuse this user or a public address",
         )),
     };
     match ask(tls).await {
