@@ -117,10 +117,9 @@ impl Server {
         let secure_port = secure_port.transpose()?;
         let listener = socket.listen(config.listen_backlog).map_err(listen_error)?;
         // Report the configured address, since 0.0.0.0 is opened as `::`.
-        let mut address = wanted;
-        address.set_port(listener.local_addr().map_err(listen_error)?.port());
+        config.client_address.set_port(listener.local_addr().map_err(listen_error)?.port());
+        let address = config.client_address;
 
-        config.client_address = address;
         let is_member = config.is_member();
         let (database, clock) = (Arc::clone(&recovered.database), Arc::clone(&environment.clock));
         let mut shared = SharedState::new(config, database, clock);

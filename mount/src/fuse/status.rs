@@ -122,22 +122,14 @@ impl Status {
 
     pub(super) fn answer(&self, fs: &Filesystem, inode: InodeNo, call: &Call) -> Result<Answer> {
         let exists = |(name, _): &(&str, InodeNo)| *name != "stale" || fs.tree.stale().is_some();
-        let files = || {
-            FILES
-                .map(|(name, _)| name)
-                .into_iter()
-                .zip((DIRECTORY.0 + 1..).map(InodeNo))
-                .filter(exists)
-        };
+        let numbers = || (DIRECTORY.0 + 1..).map(InodeNo);
+        let files = || FILES.map(|(name, _)| name).into_iter().zip(numbers()).filter(exists);
         Ok(match call {
             Call::Lookup(name) => {
                 let file = files().find(|(file, _)| name == file).map(|(_, number)| number);
                 let number = if inode == ROOT { DIRECTORY } else { file.ok_or(Errno::ENOENT)? };
-                let entry = LookupReply {
-                    attributes: self.attributes(fs, number),
-                    generation: 0,
-                    as_of: None,
-                };
+                let attributes = self.attributes(fs, number);
+                let entry = LookupReply { attributes, generation: 0, as_of: None };
                 Answer::Entry(LookupOutcome::Found(entry, Validity::default()))
             }
             Call::GetAttributes(_) => {

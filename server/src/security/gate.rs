@@ -2,6 +2,11 @@
 //! Redis. A stranger has a public address that is neither in one of this host's networks nor that
 //! of a member. The owner of a port decides whether it asks the gate.
 
+#![allow(
+    clippy::disallowed_methods,
+    reason = "belongs to the sockets, which the simulator replaces"
+)]
+
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 

@@ -141,6 +141,15 @@ fn truncating_a_members_log_requires_an_option() {
     crate::damage::assert_values(&ensemble.address(follower), 0..crate::damage::VALUES);
 }
 
+fn start_first_two(ensemble: &mut Ensemble) {
+    for id in [1, 2] {
+        ensemble.start_member(id);
+    }
+    for id in [1, 2] {
+        ensemble.wait_until_serving(id);
+    }
+}
+
 #[test]
 fn a_replica_that_an_old_majority_outvotes_names_the_way_out() {
     let mut ensemble = Ensemble::start_with(3, 0, SETTINGS);
@@ -157,22 +166,12 @@ fn a_replica_that_an_old_majority_outvotes_names_the_way_out() {
     shell.sh("for n in 1 2; do rm -r $n; mv $n.old $n; done").ok();
     // A leader with an epoch that the third has already promised could not lead it.
     for _ in 0..3 {
-        for id in [1, 2] {
-            ensemble.start_member(id);
-        }
-        for id in [1, 2] {
-            ensemble.wait_until_serving(id);
-        }
+        start_first_two(&mut ensemble);
         for id in [1, 2] {
             ensemble.kill(id);
         }
     }
-    for id in [1, 2] {
-        ensemble.start_member(id);
-    }
-    for id in [1, 2] {
-        ensemble.wait_until_serving(id);
-    }
+    start_first_two(&mut ensemble);
     // Other supervisors than systemd restart it after each failure.
     for _ in 0..2 {
         ensemble.start_member(3);
