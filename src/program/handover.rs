@@ -15,9 +15,7 @@ pub const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The longest time between SIGTERM and SIGKILL when the mount or `znode` ends.
 pub const TERMINATION_GRACE: Duration = Duration::from_secs(2);
 
-/// How long `znode locks --break` keeps the next holder waiting. It covers a check and SIGKILL, also
-/// on a busy machine.
-pub const BREAK_DELAY: Duration = Duration::from_secs(1);
-
-/// How long a mount that stops waits for the jobs to let go of their locks.
-pub const STOP_DELAY: Duration = TERMINATION_GRACE.saturating_add(BREAK_DELAY);
+/// How long `znode locks --break` keeps the next holder waiting, and a mount that stops waits for its
+/// jobs. A job whose mount or `znode` has just died learns of no break, so this covers the grace, and
+/// a check and SIGKILL on a busy machine.
+pub const HANDOVER_DELAY: Duration = TERMINATION_GRACE.saturating_add(Duration::from_secs(1));

@@ -3,7 +3,7 @@
 
 use fuser::Errno;
 use znodefs::client::Operations;
-use znodefs::program::handover::{CHECK_OFFSET, STOP_DELAY};
+use znodefs::program::handover::{CHECK_OFFSET, HANDOVER_DELAY};
 
 use super::Locks;
 use super::registry::LockId;
@@ -25,7 +25,8 @@ impl Locks {
     /// Fails all further checks, and waits until their holders have let go. Plain flock(1) would learn
     /// nothing, so it is not waited for. A second call has the deadline of the first.
     pub(crate) async fn wait_for_jobs(&self) {
-        let deadline = *self.registry().stop_deadline.get_or_insert(self.tree.now() + STOP_DELAY);
+        let deadline =
+            *self.registry().stop_deadline.get_or_insert(self.tree.now() + HANDOVER_DELAY);
         while self.registry().has_checked_lock() && self.tree.now() < deadline {
             self.tree.sleep(POLL_PAUSE).await;
         }

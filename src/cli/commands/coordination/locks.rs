@@ -3,7 +3,7 @@
 use std::io::{self, BufWriter, Write};
 
 use znodefs::client::{Client, Error};
-use znodefs::program::handover::BREAK_DELAY;
+use znodefs::program::handover::HANDOVER_DELAY;
 use znodefs::timestamp::format_time;
 
 use crate::cli::arguments::parse_path;
@@ -11,6 +11,7 @@ use crate::cli::connector::Connector;
 use crate::cli::ensemble_status::hosts;
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::{format_json, print_line, print_table, shell_word};
+use crate::cli::supervise::signals::Signals;
 use crate::cli::tree::locks::breaking::{self, Ending, Holders};
 use crate::cli::tree::locks::{self, Claim, ClaimRow};
 
@@ -39,7 +40,7 @@ Columns:
             the servers have cons in 4lw.commands.whitelist; otherwise its HOST, or -
   HOST      only for superusers: the name in the session's certificate, or else its address
 
-For the kinds flock and queue, --break itself holds the lock for a second, in which znode kills the
+For the kinds flock and queue, --break itself holds the lock for 3 s, in which znode kills the
 holder's command. A holder that is cut off learns nothing, and may overlap with the next one.
 
 --break fails if it ends no holder. Of a lock with --limit, it ends the oldest one. Of a path with the
@@ -164,7 +165,9 @@ impl LocksCommand {
         }
 
         if has_stand_in {
-            tokio::time::sleep(BREAK_DELAY).await;
+            // After a signal, the stand-in would hold the lock until its session expires.
+            let _ignored = Signals::catch()?;
+            tokio::time::sleep(HANDOVER_DELAY).await;
         }
         if ended.is_empty() {
             outcome?;

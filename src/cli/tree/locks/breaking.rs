@@ -25,7 +25,7 @@ const ATTEMPTS_MAX: usize = 10;
 /// The result of an attempt to end a claim.
 pub enum Ending {
     Broken,
-    /// Broken, and a stand-in holds the lock. End the session after `BREAK_DELAY`.
+    /// Broken, and a stand-in holds the lock. End the session after `HANDOVER_DELAY`.
     Replaced,
     /// The claim had ended by itself.
     Released,
