@@ -18,7 +18,7 @@ use super::protocol::{Extent, Order, Report};
 use super::signals::{self, Signals};
 use super::sleep_until;
 use super::terminal::Terminal;
-use super::witness::{Witness, is_interrupt};
+use super::witness::{Witness, has_seen_key};
 use crate::cli::failure::{Failure, print_message};
 pub use launch::{CommandLine, JobLock};
 
@@ -277,7 +277,7 @@ impl ChildCommand {
     fn reap(&mut self) {
         while let Waited::Child(pid, status) = process_tree::wait_for_any(0) {
             self.earlier_children.retain(|child| *child != pid);
-            if self.witness.take_if(|witness| witness.is(pid)).is_some() && is_interrupt(status) {
+            if self.witness.take_if(|witness| witness.is(pid)).is_some() && has_seen_key(status) {
                 self.handle_interrupt();
                 self.witness = Witness::join(self.group).ok();
             }
@@ -302,13 +302,7 @@ impl ChildCommand {
             Signal::SIGCONT => self.resume(),
             // No command is left whose stop would be reported.
             Signal::SIGTSTP if self.stage != Stage::Running => signals::stop(signal),
-            _ => {
-                if signal == Signal::SIGINT {
-                    // It would take this signal for Ctrl-C.
-                    self.dismiss_witness();
-                }
-                self.order(&Order::Signal(signal as i32));
-            }
+            _ => self.order(&Order::Signal(signal as i32)),
         }
     }
 
@@ -344,7 +338,8 @@ impl ChildCommand {
         terminal.take_back();
         self.dismiss_witness();
         // A program that reads the key itself raises the signal only for itself.
-        if was_given && is_interrupt(self.exit.status) && !self.exit.is_interrupted {
+        if was_given && self.exit.status.signal() == Some(libc::SIGINT) && !self.exit.is_interrupted
+        {
             self.handle_interrupt();
         }
     }

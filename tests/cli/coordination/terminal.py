@@ -121,6 +121,9 @@ def caught(terminal):
         terminal.run("znode lock /l echo st''atus $?")
         terminal.expect("status 130")
     assert "\nwent on" not in terminal.text, terminal.text
+    # The job's own signal to its group is no key.
+    terminal.run("""bash -c 'znode lock /l timeout -s INT 0.5 sleep 1000; echo af""ter $?'""")
+    terminal.expect("after 124")
 
 
 def watch_caught(terminal):
