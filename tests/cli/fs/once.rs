@@ -37,7 +37,9 @@ fn a_script_is_not_taken_for_a_list(hosts: &mut Hosts) {
         "echo 'echo ran' > plain.sh; (echo '#!/bin/sh'; cat plain.sh) > job.sh; chmod +x *.sh",
     );
     let before = hosts.remote("cat *.sh");
-    for line in ["job.sh ./job.sh", "job.sh true", "plain.sh ./plain.sh", "plain.sh sh plain.sh"] {
+    for line in
+        ["job.sh ./job.sh", "job.sh true", "plain.sh nice ./plain.sh", "plain.sh sh plain.sh"]
+    {
         hosts.sh(&format!("znode fs flock --once v1 {line}")).says_only(1, &["not a list of keys"]);
     }
     assert_eq!(hosts.remote("cat *.sh"), before);

@@ -11,7 +11,7 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::RecvTimeoutError::Timeout;
 use std::sync::{OnceLock, mpsc};
@@ -173,7 +173,8 @@ impl Lock {
         if let Some(key) = &self.key {
             // Opened anew, since another file may have taken the name during the wait.
             let content = std::fs::read(&self.path).to("read the keys")?;
-            if request.is_program && !content.is_empty() {
+            let is_executable = self.file.metadata().to("read the keys")?.mode() & 0o111 != 0;
+            if (request.is_program || is_executable) && !content.is_empty() {
                 return Err(NoList.into());
             }
             if Keys::read(&content)?.contains(key) {
