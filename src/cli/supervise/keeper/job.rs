@@ -117,10 +117,12 @@ impl Job {
         }
     }
 
-    /// Kills the orphans that have left the job's process group, with their descendants.
+    /// Kills the orphans that have left the job's process group or ignore SIGTERM, with their descendants.
     pub fn kill_daemons(&self) {
         let mut daemons = children(Pid::this());
-        daemons.retain(|process| !is_in_group(*process, self.group));
+        daemons.retain(|&process| {
+            !is_in_group(process, self.group) || ignores(process, Signal::SIGTERM)
+        });
         signal_all(&daemons, Signal::SIGKILL, self.caller);
     }
 }
