@@ -66,7 +66,7 @@ pub mod take_over {
         }
     }
 
-    /// Like [`Filesystem::lock`]. A successor continues the call that has the same `id`.
+    /// Requests a file lock. A successor continues the call that has the same `id`.
     pub async fn lock(
         fs: &Filesystem,
         caller: Caller,

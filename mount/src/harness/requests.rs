@@ -66,7 +66,7 @@ impl CacheableRequests {
         self.router.pending()
     }
 
-    /// Continues the closes of a predecessor. Call it after [`take_over::load`].
+    /// Continues the closes of a predecessor. Call it after `take_over::load`.
     pub fn resume_flushes(&self) {
         self.router.resume_flushes(&self.filesystem);
     }

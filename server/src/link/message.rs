@@ -46,7 +46,7 @@ pub enum Message {
     /// From the leader.
     SnapshotBlock(Bytes),
     Packet(Packet),
-    /// From the leader, before UPTODATE: it answers [`Report`]s. A learner of 0.11 serves without
+    /// From the leader, before UPTODATE: it answers `Report`s. A learner of 0.11 serves without
     /// leases unless it gets this. Later ones always report, and ignore it.
     AnswersReports,
     Lease(LeaseMessage),
@@ -85,7 +85,7 @@ pub struct Report {
 pub struct Renewal {
     pub epoch: Epoch,
     pub sent_ms: u64,
-    /// The `sent_ms` of that [`Report`].
+    /// The `sent_ms` of that `Report`.
     pub report_ms: u64,
     /// How long ago a quorum last followed the leader.
     pub quorum_age_ms: u64,
