@@ -5,7 +5,7 @@
 //! `#[serde(default)]`, a renamed one `#[serde(alias)]`, and a removed one must be read for one more
 //! release. A field that is missing or unknown fails the take-over, and the predecessor serves on.
 //! `#[serde(skip)]` marks what ends with the process, such as the state of a task. A map whose keys
-//! are tuples or structs needs [`pairs`].
+//! are tuples or structs needs [`pairs`], and an `Option` of an `Option` needs [`nested`].
 
 use std::io;
 
@@ -55,6 +55,25 @@ pub(crate) mod pairs {
     }
 }
 
+/// Encodes the outer of two options as a list, with `#[serde(with)]`. MessagePack has only one nil,
+/// so `Some(None)` would come back as `None`.
+pub(crate) mod nested {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(crate) fn serialize<T: Serialize, S: Serializer>(
+        outer: &Option<Option<T>>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(outer)
+    }
+
+    pub(crate) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<Option<T>>, D::Error> {
+        Ok(Vec::deserialize(deserializer)?.pop())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde::Deserialize;
@@ -83,6 +102,21 @@ mod tests {
             count: u64,
         }
         assert_eq!(read_as(), Ok(vec![After { is_new: false, holder: Some(2), count: 1 }]));
+    }
+
+    #[test]
+    fn nested_options_and_keys_with_parts_come_back() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct State {
+            #[serde(with = "nested")]
+            data: Option<Option<u8>>,
+            #[serde(with = "pairs")]
+            map: std::collections::BTreeMap<(u8, u8), u8>,
+        }
+        for data in [None, Some(None), Some(Some(1))] {
+            let state = State { data, map: [((1, 2), 3)].into() };
+            assert_eq!(decode::<State>(&encode(&state).unwrap()).unwrap(), state);
+        }
     }
 
     #[test]

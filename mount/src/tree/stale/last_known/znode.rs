@@ -73,6 +73,7 @@ pub(crate) enum Found {
 pub(crate) struct Present {
     stat: Stat,
     acl: Option<Vec<Acl>>,
+    #[serde(with = "crate::kernel::state::nested")]
     data: Option<Option<Bytes>>,
     children: Option<Names>,
 }
