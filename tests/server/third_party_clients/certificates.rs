@@ -335,7 +335,7 @@ fn unusable_files_are_rejected_with_the_way_out() {
         ("1.crt --tls-key 2.key", "the private key does not match"),
         ("encrypted.pem", "is encrypted: configure its password (tls-password-file)"),
         ("encrypted.pem --tls-password-file wrong", "wrong tls-password-file"),
-        ("encrypted.pem --tls-password-file nul", "wrong tls-password-file"),
+        ("encrypted.pem --tls-password-file nul", "invalid bytes for UTF-8"),
         ("encrypted.pem --tls-password-file absent", "cannot read tls-password-file absent"),
         ("1.crt --tls-key obsolete.key --tls-password-file password", "-provider legacy"),
     ] {
