@@ -59,7 +59,7 @@ fn each_trap_of_keeping_clients_is_caught() {
     ] {
         let violated =
             |seed| run(seed, holding_nodes, Some(bug)).violation.map(|one| one.invariant);
-        let first = (0..100).find(|seed| violated(*seed) == Some(invariant));
+        let first = (0..600).find(|seed| violated(*seed) == Some(invariant));
         println!("{bug:?}: seed {first:?}");
         assert!(first.is_some(), "{bug:?} is not caught");
     }

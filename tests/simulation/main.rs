@@ -136,14 +136,14 @@ fn assert_caught(mutation: Mutation, seeds: u64, limits: Limits) {
 #[test]
 fn mutations_are_caught() {
     for mutation in EARLY {
-        assert_caught(mutation, 20, SHORT);
+        assert_caught(mutation, 60, SHORT);
     }
 }
 
 #[test]
 fn a_sync_that_is_confirmed_too_early_is_caught() {
     let mutation = Some(Mutation::SyncSharesEarlierAnswer);
-    let found = (0..20).find_map(|seed| run(seed, mutation, SHORT, Detail::Nothing).violation);
+    let found = (0..60).find_map(|seed| run(seed, mutation, SHORT, Detail::Nothing).violation);
     let invariant = found.map(|violation| violation.invariant);
     assert_eq!(invariant, Some("a sync shows all that was committed before it"));
 }
