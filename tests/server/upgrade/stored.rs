@@ -110,7 +110,8 @@ fn an_export_gives_the_same_values_permissions_and_files() {
         show /first | without_stats | diff <(without_stats < znodes.txt) -
         znode export /first | diff first.export -
         mount_tree
-        show_mount | diff files.txt -"#,
+        # Stored times belong to a version of the znode, and an export has no versions.
+        show_mount | diff -I '^dated [0-9. ]*$' files.txt -"#,
     );
 }
 
