@@ -354,7 +354,8 @@ async fn the_next_open_sees_the_truncation_of_a_closed_file() {
     requests.flush(ROOT_USER, handle, 0).await.unwrap();
     let file = mount.filesystem.files.get(handle).unwrap();
     let committing = file.committing.lock().await;
-    requests.release(handle).await;
+    let mut release = pin!(requests.release(handle));
+    assert_eq!(release.as_mut().now_or_never(), None);
     assert_eq!(mount.tree.data("/f").as_deref(), Some("old"));
 
     // The reader's open starts first, and waits for the commit of the closed file.
@@ -364,7 +365,8 @@ async fn the_next_open_sees_the_truncation_of_a_closed_file() {
     });
     assert_eq!(reader.as_mut().now_or_never(), None);
     drop(committing);
-    assert_eq!(reader.await, "");
+    let (text, ()) = tokio::join!(reader, release);
+    assert_eq!(text, "");
 }
 
 #[tokio::test]
