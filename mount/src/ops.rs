@@ -36,7 +36,6 @@ use crate::inotify::replayer::Replayer;
 use crate::kernel::{InodeNo, Kernel, Timer};
 use crate::locks::Locks;
 use crate::metadata::permission::ProvedIdentities;
-use crate::naming::flags::FlagUsers;
 use crate::options::MountOptions;
 use crate::tree::barriers::Barriers;
 use crate::tree::stale::Stale;
@@ -67,7 +66,6 @@ pub struct Filesystem {
     recent: Recent,
     misses: Misses,
     estale_retries: EstaleRetries,
-    flag_users: FlagUsers,
     opened_directories: OpenedDirectories,
 }
 
@@ -120,7 +118,6 @@ impl Filesystem {
             recent: Recent::default(),
             misses: Misses::default(),
             estale_retries: EstaleRetries::default(),
-            flag_users: FlagUsers::default(),
             opened_directories: OpenedDirectories::default(),
             reads: tree.accepting_stale(),
             reader: Reader::new(tree.clone(), cache.clone()),

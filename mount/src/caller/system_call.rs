@@ -152,19 +152,6 @@ pub(super) fn writes_at_path(thread: ThreadId) -> bool {
     matches!(path_call(thread), Some(Creates | SetsAttributes | Opens { only_reads: false }))
 }
 
-impl Caller {
-    /// Returns whether the caller is seen to open a file with `O_NOCTTY`, which FUSE does not pass on.
-    pub(crate) fn opens_with_noctty(self) -> bool {
-        let flags = SystemCall::of(self.thread).and_then(|call| match call.number {
-            libc::SYS_openat => call.arguments.get(2).copied(),
-            #[cfg(target_arch = "x86_64")]
-            libc::SYS_open => call.arguments.get(1).copied(),
-            _ => None,
-        });
-        flags.is_some_and(|flags| flags as i32 & libc::O_NOCTTY != 0)
-    }
-}
-
 pub(super) fn wants_process_lock(thread: ThreadId) -> bool {
     SystemCall::of(thread).is_some_and(|call| {
         let command = call.arguments.get(1).map(|command| *command as i32);

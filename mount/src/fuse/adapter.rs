@@ -30,7 +30,7 @@ use crate::kernel::{HandleNo, InodeNo, NO_PROCESS, RawPid, ThreadId};
 use crate::locks::queues::LockRequest;
 use crate::locks::table::{LockKey, Range};
 use crate::metadata::AttributeChange;
-use crate::naming::flags::without_incidental;
+
 use crate::ops::Filesystem;
 use crate::ops::rename::RenameKind;
 
@@ -248,7 +248,7 @@ impl fuser::Filesystem for Adapter {
         let call = Call::Create {
             name: name.into(),
             mode: libc::S_IFREG | bits(mode - umask),
-            flags: without_incidental(flags.0, bits(mode), bits(umask)),
+            flags: flags.0,
         };
         self.start(request, parent, call, Reply::Create(reply));
     }

@@ -215,8 +215,8 @@ pub(crate) async fn create(
     let mode = mode & 0o7777 | libc::S_IFREG;
     let mut new = NewFile { exclusive, ..NewFile::new(directory, name, mode, Some(Bytes::new()))? };
     new.is_written = flags & libc::O_ACCMODE != libc::O_RDONLY;
-    if let Some(requested) = requested_by_flags(fs, caller, flags).await {
-        Box::pin(apply_flags(fs, caller, &mut new, requested)).await?;
+    if let Some(requested) = flags::requested(flags).filter(|_| !fs.tree.options().no_flags) {
+        apply_flags(fs, caller, &mut new, requested)?;
     }
 
     // Determine the process now, while the thread certainly exists.
@@ -266,42 +266,13 @@ async fn open_created(
     (entry, inode, opened)
 }
 
-/// Returns the kind of znode that the flags of an open(2) ask for, if any.
-async fn requested_by_flags(fs: &Filesystem, caller: Caller, flags: i32) -> Option<Suffix> {
-    let requested = flags::requested(flags)?;
-    if fs.tree.options().no_flags {
-        return None;
-    }
-    let is_incidental =
-        flags::may_guard_against_fifos(flags) && caller.inspect(guards_against_devices).await;
-    (!is_incidental).then_some(requested)
-}
-
-/// Returns whether a caller passes `O_NONBLOCK` only in case the file is a device or a FIFO, as
-/// tar(1) does along with `O_NOCTTY`. The program's name counts too, since openat2(2) and Yama hide
-/// the flags.
-fn guards_against_devices(caller: Caller) -> bool {
-    caller.program() == Program::Tar || caller.opens_with_noctty()
-}
-
-/// Adds the kind of znode that open flags request, such as ephemeral for `O_NOATIME`. A program may
-/// pass the flags for their usual meaning, so its first use is logged.
-async fn apply_flags(
+/// Adds the kind of znode that open flags request, such as ephemeral for `O_NOATIME`.
+fn apply_flags(
     fs: &Filesystem,
     caller: Caller,
-    new: &mut NewFile<'_>,
+    new: &mut NewFile,
     requested: Suffix,
 ) -> Result<()> {
-    let program = caller.inspect(|caller| caller.command()).await;
-    if fs.flag_users.is_first_use(&program) {
-        tracing::warn!(
-            program = %if program.is_empty() { "unknown" } else { &program },
-            path = %path::join(&new.directory.path, &new.znode_name),
-            "open flags create a special znode: {} (logged once for each program; if it expects an \
-             ordinary file, mount with -o noflags)",
-            flags::describe(requested)
-        );
-    }
     // The kernel would reject `O_NOATIME` only after the creation.
     require(!requested.ephemeral || fs.access.is_owner(caller), Errno::EPERM)?;
     new.suffix.ephemeral |= requested.ephemeral;

@@ -473,7 +473,7 @@ async fn suffixes_and_flags_determine_the_type_of_a_znode() {
     assert_eq!(mount.walk("/q/n-@seq").await, Err(Errno::ENOENT));
     mount.mkdir("/q/@seq").await.unwrap();
     assert!(mount.tree.stat("/q/0000000001").is_some());
-    let flags = libc::O_RDWR | libc::O_EXCL | libc::O_NONBLOCK | libc::O_NOATIME;
+    let flags = libc::O_RDWR | libc::O_EXCL | libc::O_ASYNC | libc::O_NONBLOCK | libc::O_NOATIME;
     let (_, opened) = mount.create("/q/m-", flags).await.unwrap();
     assert!(opened.is_stream);
     assert_eq!(mount.read(opened.handle, 0).await, "m-0000000002\n");

@@ -98,7 +98,7 @@ Suffixes of new names (join them with commas, as in job-@seq,eph):
   NAME@container    ends after its last child; with eph or pid=N, a lock that holds files
 
 Open flags in place of a suffix, together with O_CREAT|O_EXCL:
-  O_NOATIME for @eph, O_ASYNC for @fd, O_NONBLOCK for @seq
+  O_ASYNC for @fd, O_ASYNC|O_NOATIME for @eph, O_ASYNC|O_NONBLOCK for @seq
 
 Other names:
   DIRECTORY/@data   the value of a znode that has children

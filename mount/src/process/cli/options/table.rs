@@ -168,7 +168,7 @@ const TABLE: &[Row] = &[
     },
     Row {
         names: "noflags",
-        help: ("noflags", "O_NOATIME, O_NONBLOCK and O_ASYNC create no special znodes"),
+        help: ("noflags", "open flags such as O_ASYNC create no special znodes"),
         set: |to, _| put(&mut to.mount.no_flags, true),
     },
     Row {
