@@ -303,6 +303,8 @@ fn parse_helper(
     let read: HelperArguments = read_arguments(&program, arguments)?;
     let usage = |reason: String| EarlyExit::Usage(format!("{program}: {reason}"));
     let mut options = Options::default();
+    // Programs rely on what fstab mounts, also while it is stopped. Only root can seal.
+    options.seal = nix::unistd::geteuid().is_root();
     for list in &read.options {
         options.add(list, read.sloppy, accounts).map_err(|error| usage(error.to_string()))?;
     }

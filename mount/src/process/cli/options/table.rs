@@ -140,7 +140,7 @@ const TABLE: &[Row] = &[
     },
     Row {
         names: "seal noseal",
-        help: ("seal, noseal", "as root, leave the directory below the mount immutable (noseal)"),
+        help: ("seal, noseal", "as root, leave the directory below immutable (seal with mount(8))"),
         set: |to, given| put(&mut to.seal, given.name == "seal"),
     },
     Row {
