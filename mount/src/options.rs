@@ -82,7 +82,7 @@ impl Default for MountOptions {
             cached_bytes_max: CACHED_BYTES_MAX_DEFAULT,
             stale: None,
             fresh: false,
-            hard: false,
+            hard: true,
             no_flags: false,
             no_stream: false,
             close_after_rename: false,

@@ -408,6 +408,8 @@ async fn start(world: Arc<World>, number: usize, id: SessionId) -> Arc<Mount> {
         sync: mutation == Some(Mutation::SyncWrites),
         stale,
         identities,
+        // A mount draws this option.
+        hard: false,
         ..MountOptions::default()
     };
     let machine = Machine::new(clock, random, mutation);

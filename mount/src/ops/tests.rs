@@ -67,6 +67,7 @@ impl Mount {
             uid: Some(0),
             gid: Some(0),
             default_umask: 0o022,
+            hard: false,
             ..MountOptions::default()
         };
         change(&mut options);

@@ -116,7 +116,7 @@ const TABLE: &[Row] = &[
         names: "hard soft",
         help: (
             "hard, soft",
-            "in an outage, calls wait for a server, or fail after the timeout (soft)",
+            "in an outage, calls wait for a server, or fail after the timeout (hard)",
         ),
         set: |to, given| put(&mut to.mount.hard, given.name == "hard"),
     },
