@@ -115,6 +115,11 @@ impl CloseQueue {
         self.state.lock().entries.iter().filter(|entry| std::ptr::eq(&*entry.file, file)).count()
     }
 
+    /// Returns whether a close of a handle is queued for which no program waits any more.
+    pub(crate) fn has_returned(&self, file: &FileHandle) -> bool {
+        self.any(|entry| entry.has_returned && std::ptr::eq(&*entry.file, file))
+    }
+
     /// Returns whether the `RELEASE` of a handle is queued, so that no program has it open.
     pub(crate) fn is_released(&self, file: &FileHandle) -> bool {
         self.any(|entry| entry.close.flush.is_none() && std::ptr::eq(&*entry.file, file))

@@ -3,6 +3,7 @@
 //! Commits are not cancel safe: the future owns the changes that it has taken out of the buffer.
 
 mod interim;
+mod late;
 mod marks;
 mod problems;
 mod rebase;
@@ -503,6 +504,11 @@ impl Committer {
         }
 
         for other in self.files.of(file.inode) {
+            if matches!(commit, Commit::Replace(_)) {
+                // A later close of this mount may replace this value.
+                let closed_at = &mut other.state().closed_at;
+                closed_at.zxid = closed_at.zxid.max(content.stat.mzxid);
+            }
             // Update the inode's other handles, except those that have truncated it after this
             // change.
             if !std::ptr::eq(&*other, file) && other.was_emptied_before(file) {

@@ -14,6 +14,7 @@ use crate::kernel::{NO_PROCESS, RawPid, ThreadId};
 use crate::tree::Content;
 use stream::Stream;
 use usage::{EarlyLook, Usage};
+use znodefs::Zxid;
 
 /// How a file was opened.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -164,6 +165,15 @@ pub(crate) enum Origin {
     Temporary,
 }
 
+/// The moment of a close, to tell the later writes of other hosts from earlier ones.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ClosedAt {
+    /// The last transaction that the mount had seen.
+    pub zxid: Zxid,
+    /// The value of `Tree::event_gaps`, which rises with each lost connection.
+    pub event_gaps: u64,
+}
+
 /// The buffer of one file handle.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct OpenFile {
@@ -195,6 +205,9 @@ pub(crate) struct OpenFile {
     /// When the opener may last have learned the file's length, by its open or an fstat(2). For a
     /// second after that, its first read does not switch to a newer value of another length.
     pub promised_at: Option<Duration>,
+    /// What the mount knew when a close of this file entered the queue of a `hard` mount.
+    #[serde(default)]
+    pub closed_at: ClosedAt,
     pub stream: Stream,
     pub(super) look: EarlyLook,
     pub(super) usage: Usage,

@@ -26,11 +26,12 @@ impl Committer {
         commit: &Commit,
         stage: CommitKind,
     ) -> Result<Content> {
-        let result = match stage {
-            CommitKind::Interim => Box::pin(self.send_interim(file, target, commit)).await,
-            CommitKind::Complete | CommitKind::CloseSignal => {
-                self.send(file.inode, target, commit).await
+        let result = match (stage, commit) {
+            (CommitKind::Interim, _) => Box::pin(self.send_interim(file, target, commit)).await,
+            (_, Commit::Replace(data)) if self.closes.has_returned(file) => {
+                Box::pin(self.replace_after_close(file, target, data)).await
             }
+            _ => self.send(file.inode, target, commit).await,
         };
         let is_denied = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::NoAuth));
         if !is_denied || self.identities.is_empty() || !file.state().overrides_mode() {

@@ -29,6 +29,9 @@ pub(crate) fn enqueue(fs: &Filesystem, close: Close) -> Option<QueuedClose<'_>> 
     };
     let is_due =
         file.has_uncommitted() || is_queued || locks_ended_by(fs, close).iter().any(must_wait);
+    if is_due && !is_queued {
+        committer.note_close(&file);
+    }
     is_due.then(|| committer.closes.push(close, file))
 }
 
