@@ -499,9 +499,7 @@ impl Committer {
         let value =
             Value { data: content.data.clone().unwrap_or_default(), version: content.stat.version };
         self.cache.lock().record(Outcome::Committed(sent_at, inode, content.clone()));
-        if self.incomplete.lock().is_writer(&inode.path, file.opening) {
-            self.incomplete.lock().kept(&inode.path, &inode.znode.stat, content.stat.mzxid);
-        }
+        self.incomplete.lock().kept(&inode.path, &inode.znode.stat, content.stat.mzxid);
 
         for other in self.files.of(file.inode) {
             if matches!(commit, Commit::Replace(_)) {

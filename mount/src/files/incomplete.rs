@@ -5,14 +5,16 @@
 //! earlier run.
 
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 use lru::LruCache;
 use serde::{Deserialize, Serialize};
 use znodefs::{Stat, Zxid};
 
-use crate::caller::processes::Opening;
-
 const FILES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
+
+/// After this time, an append ends the gap of a file.
+const LOG_GAP_TIME: Duration = Duration::from_secs(60 * 60);
 
 /// The incomplete files by path, since the kernel may forget an inode before the rename.
 pub(crate) struct IncompleteFiles(LruCache<String, Gap>);
@@ -22,9 +24,9 @@ pub(crate) struct IncompleteFiles(LruCache<String, Gap>);
 pub(crate) struct Gap {
     /// A znode with a later mzxid has been written again.
     as_of: Zxid,
-    /// The open file that has lost the data. Its further writes do not fill the gap, unless they
-    /// begin a new value.
-    writer: Opening,
+    /// When the data was lost.
+    #[serde(default)]
+    time: Duration,
 }
 
 impl Default for IncompleteFiles {
@@ -44,21 +46,21 @@ impl IncompleteFiles {
     }
 
     /// Records a loss. `as_of` is the last transaction that the mount has seen.
-    pub(crate) fn dropped(&mut self, path: &str, writer: Opening, as_of: Zxid) {
-        self.0.put(path.into(), Gap { as_of, writer });
+    pub(crate) fn dropped(&mut self, path: &str, as_of: Zxid, time: Duration) {
+        self.0.put(path.into(), Gap { as_of, time });
     }
 
-    /// Records a write or a truncation. The file counts as complete again if another open file has
-    /// made the change, or if the change `begins` a new value.
-    pub(crate) fn written(&mut self, path: &str, writer: Opening, begins: bool) {
-        if begins || !self.is_writer(path, writer) {
+    /// Records a change that begins a new value, so that the file counts as complete again.
+    pub(crate) fn rewritten(&mut self, path: &str) {
+        self.0.pop(path);
+    }
+
+    /// Records an append. It fills no gap, as in `gen > t; echo footer >> t`. But a log is never
+    /// written again, and its rotation must not fail for ever: so an append ends an old gap.
+    pub(crate) fn appended(&mut self, path: &str, now: Duration) {
+        if self.0.peek(path).is_some_and(|gap| gap.time + LOG_GAP_TIME <= now) {
             self.0.pop(path);
         }
-    }
-
-    /// Returns whether the file at a path lacks data of this open file.
-    pub(crate) fn is_writer(&self, path: &str, writer: Opening) -> bool {
-        self.0.peek(path).is_some_and(|gap| gap.writer == writer)
     }
 
     /// Records a transaction that has set a znode's data without filling the gap, as `touch` does.
@@ -71,7 +73,7 @@ impl IncompleteFiles {
     /// Records that a rename has moved a znode, no later than the transaction `zxid`.
     pub(crate) fn moved(&mut self, from: &str, before: &Stat, to: &str, zxid: Zxid) {
         if let Some(gap) = self.0.pop(from).filter(|gap| before.mzxid <= gap.as_of) {
-            self.dropped(to, gap.writer, zxid);
+            self.dropped(to, zxid, gap.time);
         }
     }
 

@@ -598,7 +598,7 @@ pub(crate) fn buffer(fs: &Filesystem, file: &FileHandle, offset: u64, bytes: &[u
     change(fs, file, ChangeEffect::Modifies, |state, limit| {
         state.write_at_time(now, offset, bytes, limit)
     })?;
-    let begins = offset == 0 || file.state().mode().append;
+    let begins = offset == 0 && !file.state().mode().append;
     fs.committer.note_written(file, begins);
     fs.committer.set_timer();
     Ok(())

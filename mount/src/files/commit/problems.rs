@@ -68,17 +68,21 @@ impl Committer {
     pub(crate) fn mark_incomplete(&self, file: &FileHandle) {
         if let Ok(inode) = self.cache.live_inode(file.inode) {
             let as_of = self.tree.service().last_zxid().max(inode.znode.stat.mzxid);
-            self.incomplete.lock().dropped(&inode.path, file.opening, as_of);
+            self.incomplete.lock().dropped(&inode.path, as_of, self.tree.now());
         }
     }
 
-    /// See [`IncompleteFiles::written`](super::IncompleteFiles::written).
+    /// Records a write or a truncation, which may complete a file. `begins` tells whether it begins a
+    /// new value.
     pub(crate) fn note_written(&self, file: &FileHandle, begins: bool) {
         if self.incomplete.lock().is_empty() {
             return;
         }
-        if let Ok(inode) = self.cache.live_inode(file.inode) {
-            self.incomplete.lock().written(&inode.path, file.opening, begins);
+        let Ok(inode) = self.cache.live_inode(file.inode) else { return };
+        if begins {
+            self.incomplete.lock().rewritten(&inode.path);
+        } else if file.state().mode().append {
+            self.incomplete.lock().appended(&inode.path, self.tree.now());
         }
     }
 
