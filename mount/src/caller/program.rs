@@ -6,7 +6,8 @@ use super::{Caller, read_proc};
 /// A program that the mount recognizes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Program {
-    Tar,
+    /// cp(1), mv(1), tar(1) and their like, which create files exclusively but take no lock.
+    Copier,
     Ln,
     /// mkdir(1) without `-p`: it must fail if the name exists.
     Mkdir,
@@ -38,7 +39,9 @@ impl Program {
         // Systems with two sets of coreutils give one a prefix, as in `gnumkdir`.
         let plain = ["gnu", "uu-", "uu_", "g"].iter().find_map(|prefix| name.strip_prefix(prefix));
         match plain.unwrap_or(name) {
-            "tar" => Program::Tar,
+            // `mv -T` renames a prepared directory into place, and copies it across file systems.
+            "mv" if has_option(&arguments(), &['T'], "no-target-directory") => Program::Other,
+            "cp" | "mv" | "tar" | "bsdtar" | "cpio" | "rsync" | "unzip" => Program::Copier,
             "ln" => Program::Ln,
             "install" => Program::Idempotent,
             "mkdir" => Program::of_mkdir(&arguments()),
@@ -68,6 +71,16 @@ impl Program {
 impl Caller {
     pub(crate) fn program(self) -> Program {
         Program::of(&self.command(), &|| self.arguments())
+    }
+
+    /// Returns whether the caller copies a file whose name its user has not given as the target.
+    pub(crate) fn copies_name(self, name: &str) -> bool {
+        if self.program() != Program::Copier {
+            return false;
+        }
+        let arguments = self.arguments();
+        let target = arguments.iter().rfind(|argument| !argument.starts_with('-'));
+        target.and_then(|path| path.trim_end_matches('/').rsplit('/').next()) != Some(name)
     }
 
     /// Returns whether the caller is rm(1) without `-r`.

@@ -49,9 +49,9 @@ pub(super) fn is_area(fs: &Filesystem, directory: InodeNo) -> bool {
 }
 
 /// Returns whether a caller's exclusive creation in a lock area is a lock. It is not for commands
-/// such as `mkdir -p`, which accept an existing name.
+/// such as `mkdir -p`, which accept an existing name, nor for those that copy files.
 pub(super) async fn takes_lock(caller: Caller) -> bool {
-    caller.inspect(Caller::program).await != Program::Idempotent
+    !matches!(caller.inspect(Caller::program).await, Program::Idempotent | Program::Copier)
 }
 
 /// Returns whether `/proc` shows a thread in mkdir(2) or a similar call in a lock area. Its

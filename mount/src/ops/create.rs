@@ -104,7 +104,9 @@ impl NewFile<'_> {
         let is_lock = is_area_lock
             || suffix.process.is_some()
             || suffix.file_descriptor
-            || may_exclude && self.exclusive && area::takes_lock(caller).await;
+            || may_exclude
+                && self.exclusive
+                && caller.inspect(Caller::program).await != Program::Idempotent;
         let origin = if is_area_lock { Origin::Area } else { Origin::Suffix };
         is_lock.then(|| Claim { requested: requested.into(), suffix, origin })
     }
