@@ -312,6 +312,21 @@ fn check_spelling(fs: &Filesystem, NewFile { directory, requested, .. }: &NewFil
     Ok(())
 }
 
+/// Refuses a suffix that is only the end of a copied file's name. The copy of `backup@fd` would
+/// vanish, and that of `root@container` get another name.
+pub(super) async fn check_not_copied(
+    caller: Caller,
+    directory: &Inode,
+    name: &OsStr,
+) -> Result<()> {
+    let text = name.to_string_lossy().into_owned();
+    if caller.inspect(move |caller| caller.copies_name(&text)).await {
+        let reason = "the name of a copied file ends in a suffix (to keep the name, double its @)";
+        return Err(invalid(directory, name, reason));
+    }
+    Ok(())
+}
+
 /// Like [`create_znode`], but takes a lock if the directory is a lock area. The cached ACL may not
 /// show that yet, so the creation is conditional on the version of the directory's ACL.
 async fn create_in_place(
@@ -322,6 +337,8 @@ async fn create_in_place(
     let is_plain = new.suffix == Suffix::default();
     if is_plain {
         check_spelling(fs, new)?;
+    } else {
+        check_not_copied(caller, &new.directory, new.requested).await?;
     }
     if is_plain && new.exclusive {
         let reported = fs.cache.reported_state(&new.directory.path);

@@ -13,6 +13,7 @@ use crate::caller::Caller;
 use crate::failure::{Attempt, Result, Unless, require};
 use crate::locks::Lifetime;
 use crate::naming::{self, FileName};
+use crate::ops::create::check_not_copied;
 use crate::ops::create::{current_acl, parse_new};
 use crate::ops::remove::Removal;
 use crate::ops::{Filesystem, area};
@@ -36,6 +37,9 @@ pub(super) async fn check_names(
 ) -> Result<CheckedNames> {
     let source = naming::parse(name, old.is_root()).map_err(Errno::from)?;
     let target = parse_new(new, new_name)?;
+    if matches!(target, FileName::Creation(..)) {
+        check_not_copied(caller, new, new_name).await?;
+    }
     let mut from = Name::parsed(old, name, &source, kind)?;
     require(from.suffix.is_none(), Errno::EXDEV)?;
     require(!matches!(target, FileName::AsDirectory(_)), Errno::EINVAL)?;
