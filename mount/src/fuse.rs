@@ -165,7 +165,7 @@ impl Served {
 
     /// Commits appends to files that are still open. Call it before closing the session.
     pub(crate) async fn commit_at_stop(&self) {
-        files::commit_at_stop(&self.filesystem).await;
+        files::stop::commit_at_stop(&self.filesystem).await;
     }
 
     /// Runs a test replay. Returns the reason if inotify watchers will miss remote changes.

@@ -239,7 +239,11 @@ impl Committer {
         }
 
         let mut state = file.state();
-        if trigger == Trigger::Change && state.stream.has_failed {
+        if let Trigger::StopOfEmpty { version } = trigger {
+            let changes = state.begin_interim_commit(0)?.into_changes();
+            let base = Value { data: Bytes::new(), version };
+            Some((Commit::ReadModify { changes, base }, CommitKind::Interim))
+        } else if trigger == Trigger::Change && state.stream.has_failed {
             Some((state.begin_interim_commit(0)?, CommitKind::Interim))
         } else if trigger.completes() && !state.is_changed() {
             Some((state.begin_completion()?, CommitKind::CloseSignal))

@@ -161,6 +161,8 @@ pub(crate) enum Origin {
     /// The handle may write even if the mode forbids it: it has created the file, or was open
     /// before a local chmod.
     Privileged,
+    /// Like `Privileged`, for a new item of a queue.
+    Sequential,
     /// The file was created with `O_RDWR` and `O_EXCL`, as by mkstemp(3).
     Temporary,
 }
@@ -239,7 +241,7 @@ impl OpenFile {
     pub(crate) fn sequential(mode: OpenMode, opener: ThreadId, name: &str) -> OpenFile {
         let name = Position::Name(format!("{name}\n").into());
         let position = if mode.read { name } else { Position::Kernel };
-        OpenFile { position, ..OpenFile::created(mode, opener) }
+        OpenFile { position, origin: Origin::Sequential, ..OpenFile::created(mode, opener) }
     }
 
     pub(crate) fn opener(&self) -> ThreadId {
@@ -552,6 +554,13 @@ impl OpenFile {
     /// Returns whether the pending changes are all of a file that this open has created or emptied.
     pub(crate) fn is_writing_whole(&self) -> bool {
         self.is_changed() && (self.starts_empty || self.is_truncating())
+    }
+
+    /// Returns whether the buffer is output of which a part is better than nothing, as in
+    /// `job > log`. A consumer would take half of a queue's item for a whole one.
+    pub(crate) fn is_unfinished_output(&self) -> bool {
+        let is_output = !self.mode.read && self.origin != Origin::Sequential;
+        is_output && self.has_data() && self.is_writing_whole()
     }
 
     /// Returns whether appending is the only pending change.

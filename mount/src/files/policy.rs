@@ -45,6 +45,8 @@ pub(crate) enum Trigger {
     LaterChange,
     /// The mount stops. Only appends are committed, since other changes may be half of a value.
     Stop,
+    /// The mount stops, and the file is empty in the tree at this version: `job > log`.
+    StopOfEmpty { version: i32 },
     /// A file that stays open is [due](OpenFile::due): `daemon >> log`.
     Timer,
     /// A log is opened, or appended to through another handle, so its buffered lines are committed
@@ -128,6 +130,7 @@ pub(crate) fn decide(
         Trigger::OtherLocks => (is_named, ErrorRecipient::Both),
         Trigger::LaterChange => (!is_named && file.is_truncating(), ErrorRecipient::Writer),
         Trigger::Stop => (is_appending, ErrorRecipient::Log),
+        Trigger::StopOfEmpty { .. } => (is_named, ErrorRecipient::Log),
         Trigger::Timer => (is_named, ErrorRecipient::Writer),
         Trigger::OtherUse => (!is_named && is_appending, ErrorRecipient::Writer),
     };

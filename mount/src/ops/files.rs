@@ -1,6 +1,7 @@
 //! Open files: `OPEN`, `READ`, `WRITE` and `FSYNC`. Requests are answered from memory if possible.
 
 pub(crate) mod close;
+pub(crate) mod stop;
 pub(crate) mod unread;
 
 use std::sync::Arc;
@@ -670,28 +671,4 @@ pub(crate) async fn fsync(fs: &Filesystem, handle: HandleNo) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Commits the appends of files that are still open when the mount stops. Logs all other buffered
-/// data as lost, and the locks that end with the session.
-pub(crate) async fn commit_at_stop(fs: &Filesystem) {
-    let is_closed = |file: &Arc<FileHandle>| fs.committer.closes.count_of(file) > 0;
-    let (closed, open): (Vec<_>, Vec<_>) = fs.files.all().into_iter().partition(is_closed);
-    for file in closed.iter().filter(|file| file.has_uncommitted()) {
-        fs.committer.report_loss(file, "the mount stopped before a server answered");
-    }
-
-    for file in open {
-        // A failed commit has either reported its changes as lost, or left them in the buffer.
-        let _ = fs.committer.commit_named(Trigger::Stop, &file).await;
-        if file.state().is_changed() {
-            fs.committer.report_loss(&file, "file still open; uncommitted changes lost");
-        }
-    }
-
-    for lock in fs.locks.registry().all().filter(|lock| !lock.is_lost()) {
-        if lock.fence.session.is_some() {
-            tracing::warn!(path = %lock.path, "giving up a lock that is still held");
-        }
-    }
 }
