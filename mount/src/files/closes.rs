@@ -3,10 +3,12 @@
 //!
 //! | script | the close | commits |
 //! |---|---|---|
-//! | `exec 3> f; echo a >&3` | ends `>&3` | yes |
+//! | `exec 3> f; echo a >&3` | ends `>&3` | yes, as an interim commit |
 //! | `{ echo a; echo b >&2; echo c; } > f` | moves standard output aside for `>&2` | no |
 //! | the same | ends the block | yes |
 //! | `command > f` in fish | comes after the start of the command | no |
+
+use std::time::Duration;
 
 use super::FileHandle;
 use super::commit::{CommitContext, Committer};
@@ -58,19 +60,40 @@ impl Remains {
     }
 }
 
-impl FileHandle {
-    /// Records who writes the file, which decides what its closes mean.
-    pub(crate) fn written_by(&self, caller: Caller) {
-        let mut state = self.state();
-        state.usage = match state.usage {
-            Usage::Unknown if caller.belongs_to(state.opener().as_pid()) => Usage::Direct,
-            Usage::Redirection { .. } => Usage::Redirection { writer: Some(caller.thread) },
-            usage => usage,
-        };
-    }
-}
+/// For how long a process is known to be no shell. It may call execve(2), or its PID be reused.
+const NO_SHELL_VALIDITY: Duration = Duration::from_secs(1);
 
 impl Committer {
+    /// Records who writes a file, which decides what its closes mean.
+    pub(crate) async fn written_by(&self, caller: Caller, file: &FileHandle) {
+        let (usage, opener) = {
+            let state = file.state();
+            (state.usage, state.opener())
+        };
+        let usage = match usage {
+            Usage::Unknown if !caller.belongs_to(opener.as_pid()) => return,
+            Usage::Unknown if self.is_shell(opener).await => Usage::ShellDescriptor,
+            Usage::Unknown => Usage::Direct,
+            Usage::Redirection { .. } => Usage::Redirection { writer: Some(caller.thread) },
+            Usage::Direct | Usage::ShellDescriptor => return,
+        };
+        file.state().usage = usage;
+    }
+
+    /// Reads `/proc` only once for a program that writes many files.
+    async fn is_shell(&self, process: ThreadId) -> bool {
+        let now = self.tree.now();
+        let (known, since) = *self.no_shell.lock();
+        if self.tree.options().no_stream || known == process && now < since + NO_SHELL_VALIDITY {
+            return false;
+        }
+        let is_shell = Caller::of_thread(process).inspect(Caller::is_shell).await;
+        if !is_shell {
+            *self.no_shell.lock() = (process, now);
+        }
+        is_shell
+    }
+
     /// Returns the commit trigger for a `FLUSH`, which says whether this is the caller's last
     /// descriptor of the file. Reads `/proc` only if that matters.
     pub(crate) async fn classify_close<'a>(
@@ -111,6 +134,14 @@ impl Committer {
         let remains = match usage {
             Usage::Unknown if !mode.read && caller.belongs_to(opener.as_pid()) => {
                 caller.inspect_closer(move |caller| Remains::of_unwritten(caller, written)).await
+            }
+            Usage::ShellDescriptor if other_close.decide(file).is_some() => {
+                let inode = written.opening.inode;
+                let is_open = caller.inspect_closer(move |caller| caller.find_open(inode)).await;
+                if is_open == Some(true) {
+                    return CommitContext { trigger: Trigger::CloseOfDuplicate, ..other_close };
+                }
+                Remains::Descriptors
             }
             _ if !matters => Remains::Descriptors,
             Usage::Redirection { writer } => {

@@ -12,6 +12,7 @@ mod times;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::Errno;
@@ -108,6 +109,8 @@ pub(crate) struct Committer {
     commits: AtomicU64,
     rewrites: Mutex<Rewrites, order::Rewrites>,
     pub(super) losses: Mutex<Losses>,
+    /// The last writer that was found to be no shell, and when.
+    pub(super) no_shell: Mutex<(ThreadId, Duration)>,
     pub incomplete: Mutex<IncompleteFiles, order::Incomplete>,
 }
 
@@ -135,6 +138,7 @@ impl Committer {
             commits: AtomicU64::new(0),
             rewrites: Mutex::default(),
             losses: Mutex::default(),
+            no_shell: Mutex::default(),
             incomplete: Mutex::default(),
         }
     }
@@ -243,7 +247,9 @@ impl Committer {
             let changes = state.begin_interim_commit(0)?.into_changes();
             let base = Value { data: Bytes::new(), version };
             Some((Commit::ReadModify { changes, base }, CommitKind::Interim))
-        } else if trigger == Trigger::Change && state.stream.has_failed {
+        } else if trigger == Trigger::CloseOfDuplicate
+            || trigger == Trigger::Change && state.stream.has_failed
+        {
             Some((state.begin_interim_commit(0)?, CommitKind::Interim))
         } else if trigger.completes() && !state.is_changed() {
             Some((state.begin_completion()?, CommitKind::CloseSignal))

@@ -15,6 +15,8 @@ pub(crate) enum Trigger {
     /// A close(2). `is_last` if the process has no other descriptor of the file: `{ a; b; } > f`
     /// closes a duplicate before the first write.
     Close { is_last: bool },
+    /// A shell closes one of its descriptors of a file, and has another: `exec 3> f; echo a >&3`.
+    CloseOfDuplicate,
     /// `RELEASE`, after the last descriptor was closed: `(date) > f`, whose opener writes nothing.
     Release,
     /// An fsync(2). `has_written` is false for sync(1), which opens the file itself.
@@ -115,6 +117,7 @@ pub(crate) fn decide(
             let publishes = is_last || file.has_data() && !is_redirection;
             (is_named && may_be_callers && publishes, ErrorRecipient::Caller)
         }
+        Trigger::CloseOfDuplicate => (is_named, ErrorRecipient::Caller),
         Trigger::Release => (is_named, ErrorRecipient::Log),
         Trigger::Fsync { .. } if is_named => (true, ErrorRecipient::Caller),
         Trigger::Fsync { has_written } => (!has_written && has_data, ErrorRecipient::Both),
@@ -129,7 +132,10 @@ pub(crate) fn decide(
         Trigger::RemoveDirectory => (has_callers_data && is_appending, ErrorRecipient::Writer),
         Trigger::OtherLocks => (is_named, ErrorRecipient::Both),
         Trigger::LaterChange => (!is_named && file.is_truncating(), ErrorRecipient::Writer),
-        Trigger::Stop => (is_appending, ErrorRecipient::Log),
+        Trigger::Stop => {
+            let may_be_half = file.usage == Usage::ShellDescriptor && !file.is_log();
+            (is_appending && !may_be_half, ErrorRecipient::Log)
+        }
         Trigger::StopOfEmpty { .. } => (is_named, ErrorRecipient::Log),
         Trigger::Timer => (is_named, ErrorRecipient::Writer),
         Trigger::OtherUse => (!is_named && is_appending, ErrorRecipient::Writer),

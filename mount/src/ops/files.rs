@@ -566,7 +566,7 @@ pub(crate) async fn write(
     }
 
     fs.committer.admit_writer(file, caller.thread).await?;
-    file.written_by(caller);
+    fs.committer.written_by(caller, file).await;
     file.state().set_append(append);
     // The offset of appended bytes is unknown until their commit, so commit them before a write at
     // an offset.

@@ -11,6 +11,9 @@ pub(crate) enum Usage {
     Unknown,
     /// The opener writes the file itself. Each of its closes commits, without reading `/proc`.
     Direct,
+    /// A shell writes through a descriptor, as in `exec 3> f; echo a >&3`. Each of its closes commits,
+    /// but only the last one completes the file.
+    ShellDescriptor,
     /// A shell's `> f`: before the first write, the opener had the file only as standard output or
     /// error. Only the opener's last close commits.
     Redirection {
