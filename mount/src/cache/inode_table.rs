@@ -472,7 +472,8 @@ impl InodeTable {
     /// Returns whether a lookup shows a znode as a file, a link or a directory. A directory stays
     /// one while its inode is in the table.
     pub(crate) fn shape_of(&self, parent: InodeNo, name: &str, znode: &Znode) -> Shape {
-        znode.shape(self.find(parent, name).and_then(Inode::held_directory))
+        let held = self.find(parent, name).filter(|_| !znode.is_file_again());
+        znode.shape(held.and_then(Inode::held_directory))
     }
 
     /// Returns the inode for a `LOOKUP` reply, and increments its lookup count. Another znode or

@@ -110,7 +110,9 @@ pub(crate) fn entry_validity(
     let Some(name) = name.to_str().filter(|name| !has_suffix(name)) else {
         return Validity::default();
     };
+    let becomes_file = |inode: &Inode| inode.shape.is_directory() && inode.znode.is_file_again();
     let may_keep = fs.estale_retries.allows_caching(number, fs.tree.now())
+        && !view.inodes().get(number).is_some_and(becomes_file)
         && !fs.tree.options().fresh
         && view.may_keep_name(asked, parent, name, number);
     if may_keep {

@@ -81,6 +81,11 @@ impl Znode {
         self.stat.czxid == zxid && Metadata::of(&self.acl).created == Some(Created::Whole)
     }
 
+    /// Returns whether the znode has a value, and has lost its last child. It is a file again then.
+    pub(crate) fn is_file_again(&self) -> bool {
+        self.stat.data_length > 0 && self.stat.num_children == 0 && self.stat.cversion != 0
+    }
+
     /// Returns whether a znode appears as a file, link or directory. `held_directory` is the czxid
     /// of the directory inode that the kernel has for its name. That znode stays a directory after
     /// losing its last child, so that `rm -rf` works.

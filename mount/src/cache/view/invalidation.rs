@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use znodefs::Stat;
 use znodefs::{SessionId, Zxid, path};
 
 use super::{Effects, KernelView};
@@ -14,6 +15,7 @@ use crate::events::described::Described;
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::kernel::InodeNo;
 use crate::naming;
+use crate::tree::Shape;
 
 /// For how long the kernel may use the attributes of an inode: their validity, and a margin.
 const SHOWN_TIME_MAX: Duration = ACL_VALIDITY.saturating_mul(3);
@@ -167,7 +169,7 @@ impl Caches<'_> {
                 names.push((directory.number, shown));
             }
         }
-        find_files_with_children(self.inodes, change, &mut names);
+        find_changed_types(self.inodes, change, &mut names);
         self.effects.expire(names);
     }
 
@@ -178,7 +180,7 @@ impl Caches<'_> {
             return;
         }
         let mut names = Vec::new();
-        find_files_with_children(self.inodes, change, &mut names);
+        find_changed_types(self.inodes, change, &mut names);
         let of_directories = |inode: &Inode| (inode.number, naming::DATA.to_string());
         let of_itself = |inode: &Inode| (inode.parent, inode.name.to_string());
         let found: Vec<_> = match change.kind {
@@ -279,18 +281,24 @@ fn keeps_name_in_outage(inode: &Inode) -> bool {
     inode.shape.is_directory() && inode.znode.stat.ephemeral_owner == SessionId(0)
 }
 
-/// Finds files that have become directories because of a child.
-fn find_files_with_children(
+/// Finds the files that a child has made directories, and the directories that may be files again.
+fn find_changed_types(
     inodes: &InodeTable,
     change: &ZnodeChange,
     names: &mut Vec<(InodeNo, String)>,
 ) {
-    if change.kind != ZnodeChangeKind::Created {
-        return;
-    }
-    let Some(parent) = path::parent(&change.path) else { return };
-    let files = inodes.at_path(parent).filter(|inode| inode.shape.is_leaf());
-    names.extend(files.map(|file| (file.parent, file.name.to_string())));
+    let znode = if change.is_of_names() { path::parent(&change.path) } else { Some(&*change.path) };
+    let may_change = |inode: &&Inode| {
+        let Stat { data_length, num_children, cversion, .. } = inode.znode.stat;
+        let is_directory = inode.shape == Shape::Directory && !inode.is_root();
+        match change.kind {
+            ZnodeChangeKind::Created => inode.shape.is_leaf(),
+            ZnodeChangeKind::Deleted => is_directory && data_length > 0,
+            ZnodeChangeKind::Changed => is_directory && num_children == 0 && cversion != 0,
+        }
+    };
+    let found = znode.into_iter().flat_map(|znode| inodes.at_path(znode)).filter(may_change);
+    names.extend(found.map(|inode| (inode.parent, inode.name.to_string())));
 }
 
 fn directories<'a>(inodes: &'a InodeTable, znode: &str) -> impl Iterator<Item = &'a Inode> {

@@ -171,6 +171,10 @@ async fn add_entry(
         Shown::As(shape) => (dentry, Some(*shape)),
         Shown::UnderName(name) => (Dentry::new(dentry.parent, name), None),
     };
+    // A directory stays one while a program has it open, so that `rm -r` can remove its `@data`.
+    let held = if znode.is_file_again() { fs.cache.find(dentry.parent, dentry.name) } else { None };
+    let open = held.filter(|inode| fs.listings.is_open(inode.number));
+    let shape = shape.or(open.map(|inode| znode.shape(inode.held_directory())));
     let shape_of = |view: &KernelView| view.inodes().shape_of(dentry.parent, dentry.name, &znode);
 
     fs.reader.notice_new_file(path, &znode).await;
