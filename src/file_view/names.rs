@@ -74,16 +74,17 @@ pub fn split_suffix(name: &str) -> Option<(&str, &str)> {
 /// whole listing that contains a name with a slash. `at_root` tells whether the parent is the
 /// mount's root.
 pub fn file_name(znode_name: &str, at_root: bool) -> Option<String> {
-    if !is_znode_name(znode_name) {
-        return None;
-    }
-    let name = match cut(znode_name, at_root) {
+    escaped(znode_name, at_root).filter(|name| name.len() <= NAME_LENGTH_MAX)
+}
+
+/// Like [`file_name`], at any length.
+pub fn escaped(znode_name: &str, at_root: bool) -> Option<String> {
+    is_znode_name(znode_name).then(|| match cut(znode_name, at_root) {
         None => znode_name.to_string(),
         Some(Cut { before, run, behind, .. }) => {
             format!("{before}{}{behind}", "@".repeat(run + 1))
         }
-    };
-    (name.len() <= NAME_LENGTH_MAX).then_some(name)
+    })
 }
 
 /// Returns whether a znode can have this name.

@@ -3,6 +3,7 @@
 
 use fuser::FileType;
 use serde::{Deserialize, Serialize};
+use znodefs::file_view::names::escaped;
 
 use crate::cache::journal::Moment;
 use crate::kernel::InodeNo;
@@ -31,6 +32,9 @@ const FIRST_BATCH: Limit = Limit::new(512, 1);
 
 /// The number of entries whose types are requested at once after the first batch.
 const BATCH: Limit = Limit::new(1 << 14, 2);
+
+/// The kernel rejects a whole listing that has a longer name (`FUSE_NAME_MAX`).
+const LISTED_LENGTH_MAX: usize = 1024;
 
 /// A directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,28 +65,21 @@ pub(crate) struct DirectoryListing {
 }
 
 impl DirectoryListing {
-    /// Creates the listing for these children. `has_data` adds `@data`. Also returns the names that
-    /// are too long.
-    pub(crate) fn new(
-        children: Vec<String>,
-        has_data: bool,
-        at_root: bool,
-    ) -> (DirectoryListing, Vec<String>) {
+    /// Creates the listing for these children. `has_data` adds `@data`. Names that are too long
+    /// for a file are listed too, so that a program which copies the directory fails at them.
+    pub(crate) fn new(children: Vec<String>, has_data: bool, at_root: bool) -> DirectoryListing {
         let mut items = Vec::with_capacity(children.len() + 1);
-        let mut unshown = Vec::new();
         if has_data {
             let name = naming::DATA.to_string();
             items.push(Item { name, znode_name: None, kind: EntryKind::Unknown });
         }
         for child in children {
-            match naming::file_name(&child, at_root) {
-                Some(name) => {
-                    items.push(Item { name, znode_name: Some(child), kind: EntryKind::Unknown });
-                }
-                None => unshown.push(child),
+            if let Some(mut name) = escaped(&child, at_root) {
+                name.truncate(name.floor_char_boundary(LISTED_LENGTH_MAX));
+                items.push(Item { name, znode_name: Some(child), kind: EntryKind::Unknown });
             }
         }
-        (DirectoryListing { items, taken: None }, unshown)
+        DirectoryListing { items, taken: None }
     }
 
     /// Returns the entries from `start` whose types must be determined next, or none if that of
@@ -103,18 +100,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_shown_escaped_and_too_long_ones_left_out() {
-        let children = vec!["a@eph".into(), "x".repeat(300), "b".into()];
-        let (listing, unshown) = DirectoryListing::new(children, true, false);
+    fn names_are_shown_escaped_and_cut_to_what_the_kernel_accepts() {
+        let children = vec!["a@eph".into(), "x".repeat(300), "€".repeat(400), "b".into()];
+        let listing = DirectoryListing::new(children, true, false);
         let names: Vec<_> = listing.items.iter().map(|item| item.name.as_str()).collect();
-        assert_eq!(names, ["@data", "a@@eph", "b"]);
-        assert_eq!(unshown.len(), 1);
+        assert_eq!(names, ["@data", "a@@eph", &"x".repeat(300), &"€".repeat(341), "b"]);
     }
 
     #[test]
     fn kinds_are_found_out_in_batches() {
         let children = (0..FIRST_BATCH.get() + 10).map(|number| number.to_string()).collect();
-        let (mut listing, _) = DirectoryListing::new(children, false, false);
+        let mut listing = DirectoryListing::new(children, false, false);
         assert_eq!(listing.unknown_from(0), 0..FIRST_BATCH.get());
         for item in &mut listing.items[..FIRST_BATCH.get()] {
             item.kind = EntryKind::Gone;

@@ -3,7 +3,6 @@
 pub(super) mod saved;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use fuser::{Errno, FileType};
 use serde::{Deserialize, Serialize};
@@ -50,20 +49,12 @@ pub(crate) struct Listings {
     pub(super) open: Handles<OpenDirectory>,
     reader: Reader,
     prefetcher: Arc<Prefetcher>,
-    is_unshown_logged: AtomicBool,
 }
 
 impl Listings {
     pub(super) fn new(tree: Tree, cache: Arc<Cache>, prefetcher: Arc<Prefetcher>) -> Listings {
         let reader = Reader::new(tree.clone(), cache.clone());
-        Listings {
-            tree,
-            cache,
-            open: Handles::default(),
-            reader,
-            prefetcher,
-            is_unshown_logged: false.into(),
-        }
+        Listings { tree, cache, open: Handles::default(), reader, prefetcher }
     }
 
     pub(crate) fn open_count(&self) -> usize {
@@ -220,17 +211,7 @@ impl Listings {
         // List `@data` only if the znode is still this directory, and not a later file at the same
         // path.
         let has_data = stat.data_length > 0 && (directory.is_root() || directory.is(&stat));
-        let (listing, unshown) = DirectoryListing::new(children, has_data, directory.is_root());
-        if let Some(first) = unshown.first()
-            && !self.is_unshown_logged.swap(true, Ordering::Relaxed)
-        {
-            tracing::warn!(
-                directory = %directory.path,
-                count = unshown.len(),
-                first = %format_args!("{first:.40}"),
-                "znodes not listed: names too long or invalid (logged once)"
-            );
-        }
+        let listing = DirectoryListing::new(children, has_data, directory.is_root());
         Ok(DirectoryListing { taken, ..listing })
     }
 
