@@ -74,7 +74,7 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
-    /// Returns whether the watch has lost its filter because it followed too many directories.
+    /// Returns whether the watch reports every change because it followed too many directories.
     fn has_filter_overflowed(&self) -> bool {
         false
     }

@@ -29,7 +29,7 @@ pub enum FilterNews<'a> {
     Detail(&'a EventDetail),
     /// The last transaction that the server had applied when it answered a ping.
     Progress(Zxid),
-    /// The connection has exceeded a limit of the filter. `IsFiltered(false)` follows.
+    /// The connection has exceeded a limit of the filter. It gets every change from now on.
     Overflowed,
 }
 

@@ -416,7 +416,7 @@ impl Client {
         self.shared.status.is_filtered.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the watch has lost its filter; see [`FilterNews::Overflowed`].
+    /// Returns whether the watch has exceeded a limit of its filter; see [`FilterNews::Overflowed`].
     #[doc(hidden)]
     pub fn has_filter_overflowed(&self) -> bool {
         self.shared.status.has_overflowed.load(Ordering::Relaxed)

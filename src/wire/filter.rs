@@ -16,8 +16,9 @@
 //! - `checkWatches` of [`ATTRIBUTES_PATH`] makes a filtered watch report [`ACL_CHANGED`] and
 //!   [`HIDDEN_CHILD`] too, so that no stat or ACL in a followed directory changes without an event.
 //!   Other servers answer `NoWatcher`.
-//! - A deletion event for [`PATH`] tells that the connection has exceeded a limit, and has the
-//!   standard watch again.
+//! - A deletion event for [`WIDENED_PATH`] tells that the connection has exceeded a limit, and
+//!   follows everything until it renews its filter. Replicas of 0.11 send one for [`PATH`] instead,
+//!   and return to the standard watch.
 //! - `checkWatches` of [`renewal_path`]`(ROOT)` replaces the connection's filtered or standard watch
 //!   by a filtered one that follows nothing, but reports everything until `checkWatches` of
 //!   [`RENEWED_PATH`]. In between the client follows what it still needs, and so misses no change.
@@ -43,6 +44,9 @@ pub const ATTRIBUTES_PATH: &str = "/zookeeper/znodefs-filter-attributes";
 
 /// The path of the `checkWatches` request that ends the renewal of a filter; see [`renewal_path`].
 pub const RENEWED_PATH: &str = "/zookeeper/znodefs-filter-renewed";
+
+/// The path of the event for a connection that has exceeded a limit.
+pub const WIDENED_PATH: &str = "/zookeeper/znodefs-filter-widened";
 
 /// The number of directories that one connection may follow.
 pub const FOLLOWED_MAX: usize = 1 << 15;

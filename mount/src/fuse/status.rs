@@ -220,7 +220,11 @@ impl Status {
             }
             Some(File::Stale) => staleness.map_or_else(String::new, describe_staleness),
             Some(File::Watch) => String::from(match service.state() {
-                SessionState::Connected if service.is_filtered() => "filtered\n",
+                SessionState::Connected
+                    if service.is_filtered() && !service.has_filter_overflowed() =>
+                {
+                    "filtered\n"
+                }
                 SessionState::Connected if self.helper.is_some() => "unfiltered\n",
                 _ => "none\n",
             }),

@@ -318,7 +318,7 @@ pub(super) fn report_unfiltered(connection: &Connection, outbox: &mut Outbox) {
         "watch no longer filtered: the client follows too many directories"
     );
     let mut frame = BytesMut::new();
-    put_notification(&mut frame, Zxid(-1), EventType::NodeDeleted, filter::PATH);
+    put_notification(&mut frame, Zxid(-1), EventType::NodeDeleted, filter::WIDENED_PATH);
     outbox.put_event(&frame);
 }
 

@@ -81,9 +81,12 @@ impl<T> ClientSession<T> {
     ) -> Result<(), String> {
         let mut event = WatchedEvent::decode(header.zxid, decoder)
             .map_err(|error| format!("malformed event: {error}"))?;
-        if self.watches.filter.is_some() && event.path == filter::PATH && event.zxid.is_none() {
+        let is_overflow = [filter::PATH, filter::WIDENED_PATH].contains(&&*event.path);
+        if self.watches.filter.is_some() && is_overflow && event.zxid.is_none() {
             handler.deliver(Delivery::Filter(FilterNews::Overflowed));
-            handler.deliver(Delivery::Filter(FilterNews::IsFiltered(false)));
+            if event.path == filter::PATH {
+                handler.deliver(Delivery::Filter(FilterNews::IsFiltered(false)));
+            }
             return Ok(());
         }
         self.record_event_zxid(header.zxid);

@@ -50,6 +50,8 @@ pub enum Packet {
     Event(WatchedEvent, Option<EventDetail>),
     /// The watch is not filtered.
     Unfiltered,
+    /// The filter has exceeded a limit, and reports every change.
+    Widened,
     Reply {
         id: u64,
         op_code: OpCode,

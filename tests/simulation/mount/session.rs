@@ -318,6 +318,7 @@ impl Session {
 
     fn receive(&self, packet: Packet) {
         match packet {
+            Packet::Widened => self.stream().deliver(Delivery::Filter(FilterNews::Overflowed)),
             Packet::Unfiltered => {
                 self.line.lock().is_filtered = false;
                 self.stream().deliver(Delivery::Filter(FilterNews::IsFiltered(false)));

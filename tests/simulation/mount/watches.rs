@@ -86,7 +86,7 @@ impl Watches {
 
     /// Follows the directories of a read.
     pub fn follow(&mut self, tree: &DataTree, connection: u64, read: &Request) -> Option<Packet> {
-        self.table.follow_read(tree, watcher(connection), read).err().map(|_| Packet::Unfiltered)
+        self.table.follow_read(tree, watcher(connection), read).err().map(|_| Packet::Widened)
     }
 
     /// Applies a transaction, and returns the packets for each connection. `writer` is the one that
@@ -140,7 +140,7 @@ impl Watches {
             );
         });
         if let Some(writer) = writer.filter(|_| finished.is_err()) {
-            packets.entry(writer).or_default().push(Packet::Unfiltered);
+            packets.entry(writer).or_default().push(Packet::Widened);
         }
         (applied, packets)
     }

@@ -30,6 +30,8 @@ pub(super) struct Filter {
     /// The watched znode, which is always subscribed to.
     pub root: Box<str>,
     subscriptions: usize,
+    /// Whether the filter has exceeded a limit, and reports every change until its next renewal.
+    is_wide: bool,
     /// Whether the client has asked for changes of ACLs and of hidden children.
     pub reports_attributes: bool,
 }
@@ -56,8 +58,8 @@ impl Filters {
     }
 }
 
-/// A connection has exceeded a limit, and has the standard recursive watch again. It must be sent
-/// a deletion event for [`znodefs_wire::filter::PATH`].
+/// A connection has exceeded a limit, and gets every change from now on. It must be sent a deletion
+/// event for [`znodefs_wire::filter::WIDENED_PATH`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unfiltered;
@@ -84,16 +86,24 @@ impl WatchManager {
     fn begin_renewal(&mut self, root: &str, watcher: WatcherId) -> bool {
         let is_started = self.start_filter(root, watcher);
         let Some(filter) = self.filter_of(watcher).filter(|_| is_started) else { return false };
+        self.filters.all[filter].is_wide = false;
+        self.follow_everything(filter);
+        true
+    }
+
+    /// Replaces the subscriptions of a filter by the wildcard.
+    fn follow_everything(&mut self, filter: u32) {
         self.remove_interests(filter);
-        for directory in [root, EVERYTHING] {
+        for directory in [&*self.filters.all[filter].root.clone(), EVERYTHING] {
             self.add_interest(filter, self.filters.interests.key(directory));
         }
-        true
     }
 
     fn end_renewal(&mut self, watcher: WatcherId) -> bool {
         let Some(filter) = self.filter_of(watcher) else { return false };
-        self.remove_interest(filter, self.filters.interests.key(EVERYTHING));
+        if !self.filters.all[filter].is_wide {
+            self.remove_interest(filter, self.filters.interests.key(EVERYTHING));
+        }
         true
     }
 
@@ -108,8 +118,13 @@ impl WatchManager {
         }
         // Lists and counters show the watch, and no change has to visit it.
         self.add(&request_path(root), watcher, WatchKind::PersistentRecursive);
-        let filter =
-            Filter { watcher, root: root.into(), subscriptions: 0, reports_attributes: false };
+        let filter = Filter {
+            watcher,
+            root: root.into(),
+            subscriptions: 0,
+            is_wide: false,
+            reports_attributes: false,
+        };
         let filter = self.filters.all.insert(filter);
         self.filters.by_connection.insert(watcher.connection, filter);
         self.add_interest(filter, self.filters.interests.key(root));
@@ -166,6 +181,9 @@ impl WatchManager {
 
     /// Subscribes to the directory of a znode, and perhaps the znode itself.
     pub(super) fn subscribe(&mut self, filter: u32, znode: &str, includes_itself: bool) {
+        if self.filters.all[filter].is_wide {
+            return;
+        }
         let directories = [path::parent(znode), includes_itself.then_some(znode)];
         for directory in directories.into_iter().flatten() {
             if path::is_within(directory, &self.filters.all[filter].root) {
@@ -196,18 +214,18 @@ impl WatchManager {
         }
     }
 
-    /// Replaces a filter that has grown too much by the standard watch. Filters leave half of an
+    /// Makes a filter that has grown too much report every change. Filters leave half of an
     /// address's limit to other watches, whose requests would fail.
     pub(super) fn check_limits(&mut self, number: u32) -> Result<(), Unfiltered> {
-        let Filter { watcher, subscriptions, .. } = self.filters.all[number];
-        if subscriptions <= FOLLOWED_MAX
+        let Filter { watcher, subscriptions, is_wide, .. } = self.filters.all[number];
+        let fits = subscriptions <= FOLLOWED_MAX
             && self.by_address[watcher.address as usize] <= self.per_address_max / 2
-            && self.filters.interests.len() <= SUBSCRIPTIONS_MAX
-        {
+            && self.filters.interests.len() <= SUBSCRIPTIONS_MAX;
+        if fits || is_wide {
             return Ok(());
         }
-        let root = self.end_filter(number);
-        self.add(&root, watcher, WatchKind::PersistentRecursive);
+        self.filters.all[number].is_wide = true;
+        self.follow_everything(number);
         Err(Unfiltered)
     }
 
