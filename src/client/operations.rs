@@ -251,7 +251,7 @@ pub trait Operations {
         let request = Request::Multi(operations);
         let pending = self.submit(&request);
         async move {
-            let Reply { zxid, response } = pending.await?;
+            let Reply { zxid, response, .. } = pending.await?;
             Ok((zxid, multi_records(&request, response)?))
         }
     }

@@ -23,6 +23,10 @@ pub struct Reply {
     pub zxid: Zxid,
     /// The record. Its data shares the memory of the receive buffer.
     pub response: Response,
+    /// The length up to which the znode's data can grow, if a filtered watch
+    /// has been told one.
+    #[doc(hidden)]
+    pub length_max: Option<u64>,
 }
 
 pub(super) type Completion = oneshot::Sender<Result<Reply, Error>>;

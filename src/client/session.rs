@@ -530,7 +530,7 @@ impl<T> ClientSession<T> {
         if self.unsent.back().is_some_and(|request| request.op_code == OpCode::CloseSession)
             && let Some(request) = self.unsent.pop_back()
         {
-            let reply = Reply { zxid: self.last_zxid, response: Response::Empty };
+            let reply = Reply { zxid: self.last_zxid, response: Response::Empty, length_max: None };
             handler.complete(request.completion, Ok(reply));
         }
     }
@@ -608,7 +608,8 @@ impl<T> ClientSession<T> {
             if request.op_code == OpCode::RemoveWatches {
                 // The server removed all watches with the connection, so do not set this one again.
                 self.remove_watches(&request);
-                let reply = Reply { zxid: self.last_zxid, response: Response::Empty };
+                let reply =
+                    Reply { zxid: self.last_zxid, response: Response::Empty, length_max: None };
                 handler.complete(request.completion, Ok(reply));
             } else if self.may_send_again(&request) {
                 request.resends += 1;

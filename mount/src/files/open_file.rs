@@ -204,6 +204,9 @@ pub(crate) struct OpenFile {
     starts_empty: bool,
     /// Whether a new value has turned out too large, so that no part of it may be committed.
     pub is_abandoned: bool,
+    /// The length up to which a hard quota or a full tree let the value grow, as last learned.
+    #[serde(default)]
+    pub quota_length_max: Option<u64>,
     /// When the opener may last have learned the file's length, by its open or an fstat(2). For a
     /// second after that, its first read does not switch to a newer value of another length.
     pub promised_at: Option<Duration>,
@@ -422,6 +425,17 @@ impl OpenFile {
         self.mode.append = append;
     }
 
+    /// Returns the offset of a write that does not append, and the end of any write.
+    pub(crate) fn range_of_write(&self, offset: u64, length: usize) -> Option<(usize, usize)> {
+        let offset = match self.position {
+            Position::Kernel => usize::try_from(offset).ok()?,
+            Position::Name(_) => 0,
+            Position::Cursor(cursor) => cursor,
+        };
+        let start = if self.mode.append { self.size_known() } else { offset };
+        Some((offset, start.checked_add(length)?))
+    }
+
     /// Writes bytes. The file may grow to `length_max` bytes.
     pub(crate) fn write(
         &mut self,
@@ -429,16 +443,7 @@ impl OpenFile {
         bytes: &[u8],
         length_max: usize,
     ) -> Result<(), TooLarge> {
-        let offset = match self.position {
-            Position::Kernel => usize::try_from(offset).map_err(|_| TooLarge)?,
-            Position::Name(_) => 0,
-            Position::Cursor(cursor) => cursor,
-        };
-        let end = if self.mode.append {
-            self.size_known() + bytes.len()
-        } else {
-            offset.checked_add(bytes.len()).ok_or(TooLarge)?
-        };
+        let (offset, end) = self.range_of_write(offset, bytes.len()).ok_or(TooLarge)?;
         if end > length_max || self.is_abandoned {
             let overwrites = !self.mode.read && self.changes.writes_start();
             return Err(self.refuse(self.starts_empty || self.is_truncating() || overwrites));

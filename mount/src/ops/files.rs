@@ -1,6 +1,7 @@
 //! Open files: `OPEN`, `READ`, `WRITE` and `FSYNC`. Requests are answered from memory if possible.
 
 pub(crate) mod close;
+mod room;
 pub(crate) mod stop;
 pub(crate) mod unread;
 
@@ -370,6 +371,7 @@ async fn warn_of_bind_mount(fs: &Filesystem, caller: Caller, Inode { name, path,
 /// Registers an open file, and returns its handle.
 pub(super) fn add(fs: &Filesystem, inode: &Inode, mut file: OpenFile) -> Opened {
     file.promised_at = Some(fs.tree.now());
+    file.quota_length_max = room::at_open(fs);
     let is_stream = file.has_cursor();
     let mode = file.mode();
     // Any close by a process releases its fcntl(2) locks on the file.
@@ -574,6 +576,8 @@ pub(crate) async fn write(
         fs.committer.commit_named(Trigger::Overwrite, file).await?;
     }
 
+    let range = file.state().range_of_write(offset, bytes.len());
+    room::renew(fs, file, range.map_or(0, |(_, end)| end as u64)).await?;
     buffer(fs, file, offset, bytes)?;
     area::note_write(fs, caller.thread, file, offset).await;
     fs.committer.commit_named(Trigger::Change, file).await
@@ -582,7 +586,8 @@ pub(crate) async fn write(
 /// Reads a log again before an append is refused, since another program may have truncated it.
 async fn refresh_if_full(fs: &Filesystem, file: &FileHandle, appended: usize) -> Result<()> {
     let Ok(inode) = fs.cache.live_inode(file.inode) else { return Ok(()) };
-    if !file.state().seems_full(appended, fs.tree.value_length_max(&inode.path)) {
+    let (length_max, _) = room::limit(fs, &inode.path, &file.state());
+    if !file.state().seems_full(appended, length_max) {
         return Ok(());
     }
     let _turn = file.committing.lock().await;
@@ -614,6 +619,7 @@ pub(super) async fn truncate(
 ) -> Result<()> {
     fs.committer.admit_writer(file, caller.thread).await?;
     fs.committer.commit_named(Trigger::Overwrite, file).await?;
+    room::renew(fs, file, size).await?;
     let effect = if size == 0 { ChangeEffect::Empties } else { ChangeEffect::Modifies };
     change(fs, file, effect, |state, length_max| state.truncate(size, length_max))?;
     fs.cache.truncated(file.inode, size as usize);
@@ -632,7 +638,8 @@ fn change(
     let path = inode.path;
 
     let had_data = file.state().has_data();
-    let applied = apply(&mut file.state(), fs.tree.value_length_max(&path));
+    let (length_max, errno) = room::limit(fs, &path, &file.state());
+    let applied = apply(&mut file.state(), length_max);
     let is_abandoned = file.state().is_abandoned;
     if is_abandoned && had_data {
         fs.committer.report_loss(file, "the rest of the new value did not fit");
@@ -645,15 +652,22 @@ fn change(
             fs.committer.number_change(file, effect);
             Ok(())
         }
-        Err(TooLarge) if file.logs_limit() => Err(fs.committer.too_large(&path)),
-        Err(TooLarge) => Err(Errno::EFBIG.into()),
+        Err(TooLarge) if !file.logs_limit() => Err(errno.into()),
+        Err(TooLarge) if errno == Errno::EFBIG => Err(fs.committer.too_large(&path)),
+        Err(TooLarge) => {
+            let reason =
+                "quota exceeded, or the tree is full (see 'znode quota' and 'znode ls --sizes')";
+            Err(Failure::explained(errno, &path, reason))
+        }
     }
 }
 
 /// Commits and catches up with the leader.
 pub(crate) async fn fsync(fs: &Filesystem, handle: HandleNo) -> Result<()> {
     let Some(file) = fs.files.get(handle) else { return Ok(()) };
-    require(!file.state().is_abandoned, Errno::EFBIG)?;
+    if let Some(errno) = room::refusal(fs, &file.state()) {
+        return Err(errno.into());
+    }
     let trigger = Trigger::Fsync { has_written: file.last_change() != 0 };
     commit(fs, trigger, NO_THREAD, file.inode, Some(&file)).await?;
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::OnceCell;
 use znodefs::client::Operations;
+use znodefs::wire::Request;
 
 use super::{CallProgress, Tree};
 use crate::failure::Result;
@@ -21,11 +22,18 @@ pub(crate) fn has_caught_up() -> bool {
 }
 
 /// Records that the current call has had the reply to a write or a `sync`, so that it needs no
-/// further `sync`.
-pub(super) fn set_caught_up() {
+/// further `sync`. `length_max` is the limit in that reply.
+pub(super) fn set_caught_up(length_max: Option<u64>) {
     if let Some(attempt) = CallProgress::current() {
+        *attempt.length_max.lock() = length_max;
         attempt.has_caught_up.store(true, Ordering::Relaxed);
     }
+}
+
+/// Returns the length up to which the znode can grow that the current call has just created, or has
+/// [caught up with](Tree::catch_up_with). `None` if the servers have named no limit.
+pub(crate) fn length_max() -> Option<u64> {
+    *CallProgress::current()?.length_max.lock()
 }
 
 /// The `sync` that the calls of `-o fresh` share.
@@ -40,14 +48,29 @@ impl Tree {
     /// Sends a `sync`, unless the current call has already caught up. It is sent before the future
     /// is polled, so that reads can be pipelined after it.
     pub(crate) fn catch_up(&self) -> impl Future<Output = Result<()>> + use<> {
-        let synced = (!has_caught_up()).then(|| self.at_real_root().sync("/"));
+        self.at_real_root().catch_up_with("/")
+    }
+
+    /// Like [`Tree::catch_up`], and learns the [`length_max`] of a znode.
+    pub(crate) fn catch_up_with(&self, path: &str) -> impl Future<Output = Result<()>> + use<> {
+        // The `sync` that the calls of `-o fresh` share names no znode.
+        let is_due = !has_caught_up() || self.options().fresh && path != "/";
+        let synced = is_due.then(|| self.ask_length_max(path));
         async {
             if let Some(synced) = synced {
-                synced.await?;
-                set_caught_up();
+                set_caught_up(synced.await?);
             }
             Ok(())
         }
+    }
+
+    /// Sends a `sync` of a znode. Returns the length up to which it can grow, if it has a limit.
+    pub(crate) fn ask_length_max(
+        &self,
+        path: &str,
+    ) -> impl Future<Output = Result<Option<u64>>> + use<> {
+        let reply = self.at_real_root().submit(&Request::Sync { path: &self.absolute(path) });
+        async { Ok(reply.await?.length_max) }
     }
 
     /// Like [`Tree::catch_up`], with one `sync` for all calls that arrive before it is sent.
@@ -66,7 +89,7 @@ impl Tree {
         let joined = next.lock().clone();
         let result = joined.get_or_init(send).await.clone();
         if result.is_ok() {
-            set_caught_up();
+            set_caught_up(None);
         }
         result
     }

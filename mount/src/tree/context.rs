@@ -49,6 +49,8 @@ pub(crate) struct CallProgress {
     /// `sync`.
     pub(super) has_caught_up: AtomicBool,
     pub(super) lost_reply: Mutex<Option<LostReply>>,
+    /// The limit that the last such reply has named for its znode.
+    pub(super) length_max: Mutex<Option<u64>>,
     /// Whether the caller gets an error, whatever becomes of the attempt's changes.
     has_failed: AtomicBool,
     /// Whether the call removes or renames a lock.

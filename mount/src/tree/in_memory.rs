@@ -295,7 +295,7 @@ impl Server {
             }
             None => {
                 let response = Response::decode(op_code, &mut Decoder::new(&out.freeze())).unwrap();
-                Ok(Reply { zxid: self.tree.last_applied(), response })
+                Ok(Reply { zxid: self.tree.last_applied(), response, length_max: None })
             }
         }
     }

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use znodefs::ErrorCode::{
     BadVersion, InvalidAcl, NoAuth, NoNode, NodeExists, NotReadOnly, ThrottledOp,
 };
+use znodefs::client::Reply;
 use znodefs::client::{Error, Operations, multi_records};
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{Request, Response, WatchedEvent};
@@ -276,8 +277,8 @@ impl Tree {
         let request = Request::Multi(all);
         let reply = self.submit_for(&request, operations);
         super::binding::wake_next_request();
-        let response = reply.await?.response;
-        set_caught_up();
+        let Reply { response, length_max, .. } = reply.await?;
+        set_caught_up(length_max);
         let mut records = multi_records(&request, response)?.into_iter();
         Ok(records.next().into_iter().chain(records.skip(conditions.len())).collect())
     }

@@ -194,7 +194,7 @@ impl Stale {
         }
         let operation = read.request(path).op_code();
         Some(match state.known.answer(read, path)? {
-            Ok(response) => Ok(Reply { zxid: znodefs::Zxid::ZERO, response }),
+            Ok(response) => Ok(Reply { zxid: znodefs::Zxid::ZERO, response, length_max: None }),
             Err(code) => Err(Error::Service { code, operation, path: path.into() }),
         })
     }

@@ -11,6 +11,7 @@ mod outstanding;
 mod reconfig;
 mod reports;
 mod roles;
+mod room;
 mod rules;
 mod sessions;
 mod size;

@@ -2,12 +2,16 @@
 
 use std::sync::Arc;
 
+use bytes::BufMut;
 use bytes::BytesMut;
 use parking_lot::RwLockWriteGuard;
 use tracing::warn;
+use znodefs::wire::Decoder;
+use znodefs::wire::Request;
 use znodefs::{ErrorCode, OpCode, Zxid};
 use znodefs_core::WatchManager;
 use znodefs_core::tree::{Applied, DataTree, put_reply};
+use znodefs_core::txn::TxnChange;
 use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
 
 use super::notification::Recipients;
@@ -27,6 +31,12 @@ const NOTIFIED_AT_ONCE_MAX: usize = 4096;
 struct LockedDatabase<'a> {
     tree: &'a DataTree,
     watches: &'a mut WatchManager,
+}
+
+fn put_limit(out: &mut BytesMut, length_max: Option<u64>) {
+    if let Some(length) = length_max {
+        out.put_u64(length);
+    }
 }
 
 impl Replica {
@@ -132,7 +142,17 @@ impl Replica {
                 self.close_moved(&origin);
             }
             WaitingClient::ForTxn(origin) => {
-                self.answer(view, &origin, txn.zxid, effects, |out| put_reply(txn, applied, out));
+                let limit = match &txn.body {
+                    TxnBody::Multi(changes)
+                        if let Some(TxnChange::Create { path, .. }) = changes.last() =>
+                    {
+                        self.length_max(view, &origin.connection, path)
+                    }
+                    _ => None,
+                };
+                self.answer(view, &origin, txn.zxid, effects, |out| {
+                    put_reply(txn, applied, out).map(|()| put_limit(out, limit))
+                });
             }
             WaitingClient::ForMove(moved) => self.answer_move(view.tree, txn, moved, effects),
             WaitingClient::ForSession(NewClient { connection, timeout_ms, read_only, .. }) => {
@@ -145,6 +165,21 @@ impl Replica {
                 self.track_session(txn.session_id, timeout_ms, &connection);
             }
         }
+    }
+
+    /// Returns the limit of a znode for a connection with a filtered watch. Other clients expect
+    /// standard replies.
+    fn length_max(
+        &self,
+        view: &LockedDatabase<'_>,
+        connection: &Connection,
+        path: &str,
+    ) -> Option<u64> {
+        if !view.watches.is_filtered(local_request::watcher(connection)) {
+            return None;
+        }
+        let identities = Arc::clone(&connection.outbox().identities);
+        self.processor.length_max(view.tree, path, &identities)
     }
 
     fn apply_to_sessions(&mut self, txn: &Txn, effects: &mut Effects) {
@@ -271,11 +306,22 @@ impl Replica {
     ) {
         let zxid = view.tree.last_applied();
         match turn {
-            ReadyReply::Synced(origin, record) | ReadyReply::Answered(origin, record) => self
-                .answer(view, &origin, zxid, effects, |out| {
+            ReadyReply::Synced(origin, record) => {
+                let request = Request::decode(OpCode::Sync, &mut Decoder::new(&record));
+                let path = request.as_ref().ok().and_then(Request::path).unwrap_or_default();
+                let limit = self.length_max(view, &origin.connection, path);
+                self.answer(view, &origin, zxid, effects, |out| {
+                    out.extend_from_slice(&record);
+                    put_limit(out, limit);
+                    Ok(())
+                });
+            }
+            ReadyReply::Answered(origin, record) => {
+                self.answer(view, &origin, zxid, effects, |out| {
                     out.extend_from_slice(&record);
                     Ok(())
-                }),
+                })
+            }
             ReadyReply::Refused(origin, error) => {
                 self.answer(view, &origin, zxid, effects, |_| Err(error));
             }

@@ -126,7 +126,9 @@ impl<T> ClientSession<T> {
             let zxid = header.zxid;
             handler.deliver(Delivery::Reply { request_id, op_code, zxid, result });
             let result = match error {
-                None => Ok(Reply { zxid: header.zxid, response: Response::Empty }),
+                None => {
+                    Ok(Reply { zxid: header.zxid, response: Response::Empty, length_max: None })
+                }
                 Some(_) => Err(auth_failed(credential.as_ref())),
             };
             handler.complete(request.completion, result);
@@ -169,6 +171,10 @@ impl<T> ClientSession<T> {
                 Err(reason) => return self.fail_malformed(request, &reason.to_string(), handler),
             },
         };
+        let has_limit = self.watches.filter.is_some()
+            && matches!(request.op_code, OpCode::Sync | OpCode::Multi);
+        let length_max =
+            if has_limit { decoder.read_long().ok().map(i64::cast_unsigned) } else { None };
         self.is_settled |= request.op_code == OpCode::Sync && result.is_ok() && !self.is_read_only;
         self.update_watches(&request, &result);
         if request.op_code == OpCode::CheckWatches
@@ -188,7 +194,7 @@ impl<T> ClientSession<T> {
         let delivered = result.as_ref().map_err(|code| *code);
         handler.deliver(Delivery::Reply { request_id, op_code, zxid, result: delivered });
         let result = match result {
-            Ok(response) => Ok(Reply { zxid, response }),
+            Ok(response) => Ok(Reply { zxid, response, length_max }),
             Err(code) => Err(reply_error(code, &request, &self.config.chroot)),
         };
         handler.complete(request.completion, result);

@@ -173,7 +173,11 @@ impl Service for Liar {
     fn submit(&self, request: &Request<'_>) -> PendingReply {
         let answer = self.answers.lock().pop_front().unwrap_or_default();
         let reply = match ErrorCode::from_code(answer.error) {
-            None => Ok(Reply { zxid: answer.stat.pzxid, response: answer.response(request) }),
+            None => Ok(Reply {
+                zxid: answer.stat.pzxid,
+                response: answer.response(request),
+                length_max: None,
+            }),
             Some(code) => {
                 let path = request.path().unwrap_or_default().to_string();
                 Err(Error::Service { code, operation: request.op_code(), path })

@@ -351,7 +351,7 @@ impl Session {
                 let delivery = Delivery::Reply { request_id: id, op_code, zxid, result: outcome };
                 self.stream().deliver(delivery);
                 let result = result
-                    .map(|response| Reply { zxid, response })
+                    .map(|response| Reply { zxid, response, length_max: None })
                     .map_err(|code| service_error(code, op_code, &asked.path));
                 // The caller may have dropped the receiver.
                 let _ = asked.complete.send(result);
@@ -432,7 +432,11 @@ impl Service for Client {
         if self.0.mutation == Some(Mutation::DenyLostCreations)
             && matches!(request, Request::SetData { path, .. } if path.starts_with("/zookeeper/"))
         {
-            let reply = Reply { zxid: self.last_zxid(), response: Response::Stat(Stat::default()) };
+            let reply = Reply {
+                zxid: self.last_zxid(),
+                response: Response::Stat(Stat::default()),
+                length_max: None,
+            };
             return Box::pin(std::future::ready(Ok(reply)));
         }
         self.submit_unfollowed(request)

@@ -43,9 +43,11 @@ pub(crate) async fn flush(
         file.note_flush_for_watchers();
         // Only the opener's close reports a value that was too large: other processes may merely
         // have inherited the descriptor.
-        let was_too_large = file.state().is_abandoned;
-        if was_too_large && caller.belongs_to(file.opening.thread.as_pid()) {
-            committed = Err(Errno::EFBIG.into());
+        let refusal = super::room::refusal(fs, &file.state());
+        if let Some(errno) = refusal
+            && caller.belongs_to(file.opening.thread.as_pid())
+        {
+            committed = Err(errno.into());
         }
     }
 

@@ -14,7 +14,7 @@ pub(crate) const NO_INODE: InodeNo = InodeNo(0);
 /// Catches up with the leader, and returns the present state of an inode. Fails with
 /// [`Failure::Outdated`] if it has been renamed or removed since the copy was made.
 pub(crate) async fn refresh(fs: &Filesystem, copy: &Inode) -> Result<Inode> {
-    let caught_up = fs.tree.catch_up();
+    let caught_up = fs.tree.catch_up_with(&copy.path);
     // A state that watch events keep current is valid only after the catch-up. Any other needs a
     // request, which shares the round trip.
     let found = if fs.cache.reported_state(&copy.path).is_some() {

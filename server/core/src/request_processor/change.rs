@@ -362,7 +362,8 @@ impl RequestProcessor {
         ];
         for (unit, added, used, soft, hard) in checks {
             let limit = if hard > -1 { hard } else { soft };
-            if added == 0 || limit < 0 || used + added <= limit {
+            // Unlike ZooKeeper, accept a value that shrinks, even if the quota stays exceeded.
+            if added <= 0 || limit < 0 || used + added <= limit {
                 continue;
             }
             if hard > -1 && self.options.enforce_quota {

@@ -14,6 +14,7 @@ use znodefs_wire::{Acl, Permissions, Zxid, path};
 use super::RequestContext;
 use super::outstanding::{NodeState, OutstandingChanges};
 use super::rules::is_superuser;
+use crate::tree::DataTree;
 use crate::tree::{OwnerKind, ZOOKEEPER_PATH};
 use crate::txn::TxnChange;
 
@@ -69,8 +70,12 @@ pub(super) fn written_path(change: &TxnChange) -> Option<&str> {
 /// Returns whether a znode may be written to a full tree: it is small, and either not persistent or
 /// at or below `/znodefs`.
 fn may_use_reserve(path: &str, node: &NodeState) -> bool {
-    let is_of_mounts = || path::parent(LOCKS_PATH).is_some_and(|top| path::is_within(path, top));
-    node.data_length <= SMALL_DATA_MAX && (node.kind != OwnerKind::Persistent || is_of_mounts())
+    node.data_length <= SMALL_DATA_MAX && is_of_locks(path, node.kind)
+}
+
+pub(super) fn is_of_locks(path: &str, kind: OwnerKind) -> bool {
+    kind != OwnerKind::Persistent
+        || path::parent(LOCKS_PATH).is_some_and(|top| path::is_within(path, top))
 }
 
 /// Returns the size of the entries that grant nothing, in which mounts store metadata.
@@ -87,6 +92,11 @@ impl SizeLimit {
     /// Forgets all transactions after leadership was lost.
     pub(super) fn reset(&mut self) {
         *self = SizeLimit { bytes_max: self.bytes_max, ..SizeLimit::default() };
+    }
+
+    /// Returns the bytes that a tree can still take, if it has a limit. They are negative above it.
+    pub(super) fn room(&self, tree: &DataTree) -> Option<i64> {
+        (self.bytes_max > 0).then(|| self.bytes_max - tree.size().cast_signed())
     }
 
     /// Begins a request.

@@ -102,7 +102,7 @@ impl Operations for FakeServer {
             }
             other => panic!("unexpected request {other:?}"),
         };
-        ready(Ok(Reply { zxid: Zxid(1), response }))
+        ready(Ok(Reply { zxid: Zxid(1), response, length_max: None }))
     }
 
     fn session_id(&self) -> SessionId {

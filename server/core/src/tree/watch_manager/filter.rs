@@ -144,6 +144,11 @@ impl WatchManager {
         (self.filters.by_connection.len(), self.filters.interests.len())
     }
 
+    /// Returns whether a connection has a filtered watch.
+    pub fn is_filtered(&self, watcher: WatcherId) -> bool {
+        self.filter_of(watcher).is_some()
+    }
+
     pub(super) fn filter_of(&self, watcher: WatcherId) -> Option<u32> {
         self.filters.by_connection.get(&watcher.connection).copied()
     }

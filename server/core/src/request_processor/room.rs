@@ -1,0 +1,31 @@
+//! How long the data of a znode can get, so that a mount can refuse a `write` and not only its
+//! `close`. No I/O.
+//!
+//! Any replica answers, from its own tree and settings. Only the leader decides about a change.
+
+use znodefs_wire::Permissions;
+
+use super::RequestProcessor;
+use super::size::{SMALL_DATA_MAX, is_of_locks};
+use crate::tree::{DataTree, access};
+use crate::txn::Identity;
+
+impl RequestProcessor {
+    /// Returns the length up to which a client can make the data of a znode grow, if a hard quota or
+    /// the size of the tree limits it. Those who may not write the znode learn nothing.
+    pub fn length_max(&self, tree: &DataTree, path: &str, identities: &[Identity]) -> Option<u64> {
+        let quota = tree.quota(path).filter(|_| self.options.enforce_quota);
+        let quota = quota.filter(|quota| quota.limits.byte_hard_limit > -1);
+        let in_quota = quota.map(|quota| quota.limits.byte_hard_limit - quota.bytes);
+        let in_tree = self.size.room(tree);
+        in_quota.or(in_tree)?;
+
+        let node = tree.node(path)?;
+        access::check(node.acl(), Permissions::WRITE, identities).ok()?;
+        let length = i64::from(node.stat().data_length);
+        let with = |room: i64| length.saturating_add(room.max(0));
+        let reserve = if is_of_locks(path, node.kind()) { SMALL_DATA_MAX.into() } else { 0 };
+        let limits = [in_quota.map(with), in_tree.map(|room| with(room).max(reserve))];
+        limits.into_iter().flatten().min().map(i64::cast_unsigned)
+    }
+}
