@@ -157,9 +157,7 @@ pub struct Replica {
     /// Who may get the events of the transactions that are being applied.
     readers: CheckedReaders,
     snapshots: SnapshotPace,
-    next_container_check_ms: u64,
-    /// Where to continue the search for expired znodes.
-    container_check: Option<u32>,
+    expiry: requests::expiry::Expiry,
     write_times: WriteTimes,
     save_write_times_at_ms: u64,
     role_state: RoleState,
@@ -206,8 +204,7 @@ impl Replica {
             delivered: Vec::new(),
             readers: CheckedReaders::default(),
             snapshots,
-            next_container_check_ms: now.monotonic_ms + container_check_ms,
-            container_check: None,
+            expiry: requests::expiry::Expiry::starting_at(now.monotonic_ms),
             write_times,
             save_write_times_at_ms: now.monotonic_ms + container_check_ms,
             role_state: RoleState::default(),
@@ -276,13 +273,8 @@ impl Replica {
         }
         let local = self.local_sessions().map_or(0, SessionTracker::len);
         self.metrics.set_local_sessions(local);
-        if self.makes_transactions() && now.monotonic_ms >= self.next_container_check_ms {
-            let interval = self.config.container_check_interval.as_millis() as u64;
-            self.next_container_check_ms = now.monotonic_ms + interval;
-            self.container_check = Some(0);
-        }
-        if let Some(first) = self.container_check.take().filter(|_| self.makes_transactions()) {
-            self.container_check = self.delete_expired_znodes(first, effects);
+        if self.makes_transactions() {
+            self.delete_expired_znodes(effects);
         }
         if now.monotonic_ms >= self.save_write_times_at_ms {
             let interval = self.config.container_check_interval.as_millis() as u64;
@@ -308,10 +300,10 @@ impl Replica {
             return local;
         }
         let session = self.sessions.next_due_ms().unwrap_or(u64::MAX).min(local);
-        if self.sessions.has_expired() || self.container_check.is_some() {
+        if self.sessions.has_expired() {
             return self.now.monotonic_ms;
         }
-        session.min(self.next_container_check_ms)
+        session.min(self.expiry.next_due_ms().max(self.now.monotonic_ms))
     }
 
     fn snapshot_done(&mut self, result: Result<Zxid, String>) {

@@ -83,7 +83,7 @@ impl TestReplica {
         let (mut paths, mut next) = (Vec::new(), Some(0));
         while let Some(first) = next {
             let (tree, times) = (&self.tree, &self.times);
-            let (more, after) = self.processor.expired_nodes(tree, times, never_used_ms, first);
+            let (more, after) = self.processor.expired_nodes(tree, times, never_used_ms, 0, first);
             paths.extend(more);
             next = after;
         }

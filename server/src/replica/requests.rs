@@ -1,6 +1,6 @@
 //! Prepares transactions and proposes them.
 
-use std::sync::Arc;
+pub(super) mod expiry;
 
 use znodefs::{ErrorCode, Zxid};
 use znodefs_core::RequestProcessor;
@@ -46,6 +46,7 @@ impl Replica {
         let size = batch.bytes.len() - start;
         self.metrics.add_proposal(size);
         batch.ends.push((txn.zxid, batch.bytes.len()));
+        self.time_creations(&txn);
         self.proposed.push_back(txn);
     }
 
@@ -64,32 +65,6 @@ impl Replica {
         if let Ok(Some(txn)) = prepared {
             self.propose(txn, effects);
         }
-    }
-
-    /// Proposes the deletion of empty containers and of expired znodes, with a transaction for
-    /// each, in a slice of the tree that begins at `first`. Returns where the next one begins.
-    pub(super) fn delete_expired_znodes(
-        &mut self,
-        first: u32,
-        effects: &mut Effects,
-    ) -> Option<u32> {
-        let database = Arc::clone(&self.database);
-        let tree = database.tree.read();
-        // An installed snapshot may have replaced the tree.
-        self.write_times.note(tree.last_applied());
-        let times = std::mem::take(&mut self.write_times);
-        let (wall_ms, never_used) = (self.now.wall_ms, self.config.container_never_used_ms_max);
-        let (paths, next) = self.processor.expired_nodes(&tree, &times, never_used, first);
-        for path in paths {
-            let prepared = self.prepare(|processor| {
-                processor.prepare_delete_container(&tree, &path, wall_ms, &times, never_used)
-            });
-            if let Some(Some(txn)) = prepared {
-                self.propose(txn, effects);
-            }
-        }
-        self.write_times = times;
-        next
     }
 
     pub(super) fn last_applied(&self) -> Zxid {

@@ -22,6 +22,7 @@ use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
 use znodefs_core::{codec, zab};
 
 use super::forwarded_request::{ForwardedIdentities, ForwardedRequest};
+use super::requests::expiry::Expiry;
 use super::sessions::NO_SESSION;
 use super::sessions::moves::MOVE;
 use super::submitted::{Origin, ReadyReply, Submission, SubmittedRequests, SyncFor, WaitingClient};
@@ -153,8 +154,7 @@ impl Replica {
             let timeout_ms = connection.outbox().timeout_ms;
             self.sessions.attach(*session_id, connection.last_heard.clone(), timeout_ms);
         }
-        let interval_ms = self.config.container_check_interval.as_millis() as u64;
-        self.next_container_check_ms = now_ms + interval_ms;
+        self.expiry = Expiry::starting_at(now_ms);
     }
 
     /// Sets whether the current leader logs a transaction when a session moves to another

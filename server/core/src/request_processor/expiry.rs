@@ -35,9 +35,10 @@ const SLICE: u32 = 4096;
 const PATHS_LENGTH_MAX: usize = 64 << 10;
 
 impl RequestProcessor {
-    /// Searches a part of the tree for expired znodes, beginning with number `first`. Returns their
-    /// paths for [`RequestProcessor::prepare_delete_container`], and the number for the next call,
-    /// if there are more znodes.
+    /// Searches a part of the tree for znodes that have expired, or whose time to live ends within
+    /// `ahead_ms`, beginning with number `first`. Returns their paths for
+    /// [`RequestProcessor::prepare_delete_container`], and the number for the next call, if there
+    /// are more znodes.
     ///
     /// A container without children is expired if it had some before, or after `never_used_ms_max`
     /// unless that is 0.
@@ -46,10 +47,12 @@ impl RequestProcessor {
         tree: &DataTree,
         times: &WriteTimes,
         never_used_ms_max: i64,
+        ahead_ms: u64,
         first: u32,
     ) -> (Vec<String>, Option<u32>) {
         let due = |node: &NodeRef<'_>| {
-            let idle_ms = times.age_ms(node.stat().mzxid);
+            let has_ttl = matches!(node.kind(), OwnerKind::Ttl { .. });
+            let idle_ms = times.age_ms(node.stat().mzxid) + if has_ttl { ahead_ms } else { 0 };
             node.num_children() == 0
                 && (is_due(node.kind(), node.child_counter(), idle_ms, never_used_ms_max)
                     || is_unused_queue(node.kind(), idle_ms, || node.path()))
@@ -66,6 +69,14 @@ impl RequestProcessor {
             }
         }
         (paths, next)
+    }
+
+    /// Returns the time until a znode with a time to live expires, counting prepared changes.
+    /// `None` for other znodes, and for one with children.
+    pub fn time_left_ms(&self, tree: &DataTree, path: &str, times: &WriteTimes) -> Option<u64> {
+        let state = self.outstanding.node(tree, path).filter(|state| state.num_children == 0)?;
+        let OwnerKind::Ttl { ttl_ms } = state.kind else { return None };
+        Some((ttl_ms.cast_unsigned() + 1).saturating_sub(times.age_ms(state.mzxid)))
     }
 
     /// Prepares the deletion of an expired znode. Returns `None` without using a zxid if prepared

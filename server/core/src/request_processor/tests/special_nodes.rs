@@ -72,7 +72,7 @@ fn many_expired_znodes_are_found_in_slices() {
         replica.write(&create_mode(path, mode)).unwrap();
     }
     replica.pass_time(2000);
-    let (first, next) = replica.processor.expired_nodes(&replica.tree, &replica.times, 1000, 0);
+    let (first, next) = replica.processor.expired_nodes(&replica.tree, &replica.times, 1000, 0, 0);
     assert!(first.len() < paths.len() / 2 && next.is_some());
     assert_eq!(expire(&mut replica, 1000), paths);
 }
