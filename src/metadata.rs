@@ -19,8 +19,8 @@ const INODE: &str = "inode";
 /// The fields of the times, with the versions for which they hold.
 const TIMES: [&str; 4] = ["mtime", "atime", "version", "cversion"];
 const CREATED: &str = "created";
-/// The metadata fields that mark a new file, a lock, and a file that is still open.
-const MARKS: [&str; 4] = [CREATED, "lock", "holder", "interim"];
+/// The metadata fields that mark a new file, a lock, a file that is still open, and a lifetime.
+const MARKS: [&str; 5] = [CREATED, "lock", "holder", "interim", "expiry"];
 
 /// The metadata field that marks a lock area. It is an extended attribute, so older mounts preserve
 /// it in a `chmod`.

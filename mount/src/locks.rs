@@ -25,6 +25,7 @@ use znodefs::client::Operations;
 use znodefs::program::log::Limiter;
 use znodefs::{Stat, Zxid};
 
+use self::ephemerals::Ephemeral;
 use crate::caller::processes::{Opening, ProcessId, Processes};
 use crate::failure::{Attempt, Failure, Result};
 use crate::kernel::mutex::{Mutex, MutexGuard, order};
@@ -71,6 +72,8 @@ pub(crate) enum Lifetime {
     Continues,
     /// The source stops being ephemeral, and so stops being a lock.
     BecomesPersistent,
+    /// The source gets the lifetime of its new name.
+    Inherited,
 }
 
 /// A rename, as far as it concerns locks.
@@ -298,6 +301,7 @@ impl Locks {
         // Collect the ephemeral files first: the watch event of the rename removes their old paths
         // from the table.
         let ephemerals = self.ephemerals().renamed(from, to);
+        let was_ephemeral = self.has_expired(to) || self.ephemerals().is_live(to);
         let claim =
             if lifetime == Lifetime::Continues { self.claim_of_rename(from, to) } else { None };
         let rename = self.create(claim, Box::pin(rename), |renamed| match renamed {
@@ -307,7 +311,7 @@ impl Locks {
         let renamed = self.leave(thread, to, self.leave(thread, from, rename)).await?;
         let ((Attempt::Done(stats), source), target) = renamed else { return Ok(Attempt::Retry) };
 
-        let ends_source = lifetime == Lifetime::BecomesPersistent;
+        let ends_source = lifetime != Lifetime::Continues;
         self.ephemerals().made_again(to);
         for (path, file) in ephemerals {
             self.ephemerals().removed(&format!("{from}{}", &path[to.len()..]));
@@ -316,6 +320,9 @@ impl Locks {
             }
         }
 
+        if lifetime == Lifetime::Inherited && !keeps_target && was_ephemeral {
+            self.ephemerals().add(to.into(), Ephemeral { requested: to.into(), lock: None });
+        }
         for (_, path) in self.locked_files(from) {
             self.warn_renamed(&path);
         }

@@ -21,6 +21,7 @@ use znodefs::{Acl, Stat};
 use crate::kernel::InodeNo;
 use crate::naming::percent_encode;
 use interim::Interim;
+use znodefs::file_view::suffix::Suffix;
 
 const AREA_LOCK_MARK: &str = "lock=area";
 
@@ -59,8 +60,28 @@ pub(crate) struct Metadata {
     pub has_ttl_lock_mark: bool,
     /// Whether the znode is a lock because it was created in a lock area, without a suffix.
     pub has_area_lock_mark: bool,
+    /// What a suffix has given the znode, if a stat does not show it.
+    pub expiry: Option<Expiry>,
     /// `HOST:PID:PROGRAM` of the process for which the znode was created as a lock.
     pub holder: Option<String>,
+}
+
+/// When the servers delete a znode that no session owns. The protocol hides that, so a mount stores it
+/// for renames and renewals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    TimeToLive { milliseconds: i64 },
+    Container,
+}
+
+impl Expiry {
+    pub(crate) fn of(suffix: Suffix) -> Option<Expiry> {
+        if suffix.time_to_live.is_some() {
+            Some(Expiry::TimeToLive { milliseconds: suffix.time_to_live_ms() })
+        } else {
+            (suffix.container && !suffix.is_ephemeral()).then_some(Expiry::Container)
+        }
+    }
 }
 
 /// Distinguishes a new file from a znode of zero bytes that another client has created. It has no
@@ -128,6 +149,11 @@ impl Metadata {
                 "created" if value == "whole" => metadata.created = Some(Created::Whole),
                 "created" => metadata.created = Some(Created::Empty),
                 "interim" => metadata.interim = Interim::parse(value),
+                "expiry" if value == "container" => metadata.expiry = Some(Expiry::Container),
+                "expiry" => {
+                    metadata.expiry =
+                        value.parse().ok().map(|milliseconds| Expiry::TimeToLive { milliseconds })
+                }
                 "holder" => metadata.holder = znodefs::metadata::holder(acl),
                 "atime" => accessed = value.parse().ok(),
                 "version" => times.version = value.parse().unwrap_or(-1),
@@ -191,6 +217,10 @@ impl Metadata {
         fields.extend(self.interim.map(|interim| format!("interim={interim}")));
         fields.extend(self.has_ttl_lock_mark.then(|| TTL_LOCK_MARK.into()));
         fields.extend(self.has_area_lock_mark.then(|| AREA_LOCK_MARK.into()));
+        fields.extend(self.expiry.map(|expiry| match expiry {
+            Expiry::TimeToLive { milliseconds } => format!("expiry={milliseconds}"),
+            Expiry::Container => "expiry=container".into(),
+        }));
         fields.extend(
             self.holder
                 .iter()
@@ -336,6 +366,7 @@ mod tests {
                 has_lock_mark,
                 interim: None,
                 has_ttl_lock_mark: !has_lock_mark,
+                expiry: Some(Expiry::TimeToLive { milliseconds: 3000 }),
                 has_area_lock_mark: has_lock_mark,
                 holder: uid.map(|pid| format!("web1:{pid}:a;b=%")),
             })

@@ -51,7 +51,9 @@ impl Ephemerals {
         if std::mem::replace(&mut self.session, session) == session {
             return Vec::new();
         }
-        self.expired.retain(|_, (_, since)| now < *since + LISTED_FOR);
+        if self.expired.len() >= FILES_MAX {
+            self.expired.retain(|_, (_, since)| now < *since + LISTED_FOR);
+        }
         let mut ended = std::mem::take(&mut self.live);
         ended.extend(self.deleted.drain(..));
         let paths = ended.keys().cloned().collect();
@@ -129,6 +131,15 @@ impl Locks {
             tracing::warn!(%path, "an ephemeral file has ended with the expired session ({ADVICE})");
         }
         ephemerals
+    }
+
+    /// Returns whether a file has ended with a session, and no program has removed it since. Its name
+    /// is still that of an ephemeral file.
+    pub(crate) fn has_expired(&self, path: &str) -> bool {
+        let ephemerals = self.ephemerals();
+        let is_wanted =
+            |file: &Ephemeral| file.lock.is_none_or(|id| self.registry().get(id).is_some());
+        ephemerals.expired.get(path).is_some_and(|(file, _)| is_wanted(file))
     }
 
     /// Records a reply, also to a ping: the session has outlived the deletions reported so far.

@@ -20,8 +20,6 @@ pub(crate) enum Topic {
     Orphan,
     /// A bind mount of a file that was removed or replaced.
     BoundFile,
-    /// A persistent file that was renamed over an ephemeral one.
-    MadePersistent,
 }
 
 impl Locks {
@@ -39,17 +37,6 @@ impl Locks {
             LockKind::Znode(_) => None,
         });
         files.collect()
-    }
-
-    pub(crate) fn warn_made_persistent(&self, path: &str) {
-        if self.is_due(Topic::MadePersistent, path) {
-            tracing::warn!(
-                %path,
-                "a rename, as by 'sed -i', has made an ephemeral file persistent, so it outlives \
-                 its host (remove it and create it again; to keep a file ephemeral, write it with \
-                 '>' or use 'mv FILE NAME@eph')"
-            );
-        }
     }
 
     pub(crate) fn warn_renamed(&self, path: &str) {

@@ -24,6 +24,7 @@ use crate::files::open_file::{OpenFile, OpenMode};
 use crate::kernel::{InodeNo, RawPid, ThreadId};
 use crate::locks::take_back::{Claim, Origin};
 use crate::locks::warnings::Topic;
+use crate::metadata::Expiry;
 use crate::metadata::{Created, Metadata};
 use crate::naming::misspelling::{self, Misspelling};
 use crate::naming::suffix::{Suffix, SuffixError};
@@ -340,7 +341,11 @@ async fn create_in_place(
     } else {
         check_not_copied(caller, &new.directory, new.requested).await?;
     }
-    if is_plain && new.exclusive {
+    if is_plain && !new.is_directory() {
+        let path = path::join(&new.directory.path, &new.znode_name);
+        new.suffix.ephemeral = fs.locks.has_expired(&path);
+    }
+    if new.suffix == Suffix::default() && new.exclusive {
         let reported = fs.cache.reported_state(&new.directory.path);
         let known = reported.filter(|znode| new.directory.is(&znode.stat));
         let known = known.unwrap_or_else(|| new.directory.znode.clone());
@@ -507,7 +512,8 @@ async fn create_marked(
     let has_lock_mark = new.suffix.is_lock_directory();
     let has_ttl_lock_mark = request.ttl_ms > 0 && new.exclusive && !new.suffix.sequential;
     let has_area_lock_mark = new.is_area_lock;
-    let has_marks = is_file || has_lock_mark || has_ttl_lock_mark || holder.is_some();
+    let expiry = Expiry::of(new.suffix);
+    let has_marks = is_file || has_lock_mark || expiry.is_some() || holder.is_some();
     if has_marks && fs.access.stores_metadata() || has_area_lock_mark {
         let created =
             is_file.then_some(if new.is_written { Created::Open } else { Created::Empty });
@@ -516,6 +522,7 @@ async fn create_marked(
             has_lock_mark,
             has_ttl_lock_mark,
             has_area_lock_mark,
+            expiry,
             holder,
             ..Metadata::of(&request.acl)
         };

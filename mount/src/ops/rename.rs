@@ -14,6 +14,7 @@ mod exchange;
 pub(super) mod in_place;
 mod incomplete;
 mod name;
+mod no_copy;
 mod numbers;
 mod permissions;
 mod plan;
@@ -61,7 +62,15 @@ pub(crate) async fn rename(
     kind: RenameKind,
 ) -> Result<()> {
     let rename = |kind| Box::pin(rename_names(fs, caller, from, to, kind));
-    incomplete::protect_target(fs, [from, to], kind, rename).await
+    let renamed = incomplete::protect_target(fs, [from, to], kind, rename).await;
+    if renamed.as_ref().is_err_and(|failure| failure.errno() == Errno::EXDEV)
+        && kind != RenameKind::Exchange
+    {
+        let ((parent, name), (new_parent, new_name)) = (from, to);
+        let (old, new) = (fs.cache.directory(parent)?, fs.cache.directory(new_parent)?);
+        Box::pin(no_copy::check(fs, (&old, name), (&new, new_name))).await?;
+    }
+    renamed
 }
 
 async fn rename_names(

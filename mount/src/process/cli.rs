@@ -108,7 +108,6 @@ Other names:
 In a shell:
   exec 9<> job-@seq; read -r name <&9     learn the name that @seq gave; then write to >&9
   mkdir master@eph                        elect one host (or set -C and >); touch succeeds on all
-  echo new > member; mv t member@eph      both keep a file ephemeral; sed -i and mv t member do not
   getfattr -n user.znode.version FILE     print the version, which getfattr -d omits
   znode set --version N /PATH DATA        write only if the znode has that version
 

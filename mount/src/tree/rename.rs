@@ -8,6 +8,7 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{FRAME_LENGTH_MAX_DEFAULT, Request, Response};
 use znodefs::{Acl, CreateMode, SessionId, Stat, Zxid, path};
 
+use crate::metadata::Expiry;
 use crate::metadata::{Created, Metadata, Times, nanoseconds};
 use crate::tree::Znode;
 
@@ -57,8 +58,9 @@ impl MovedZnode {
             created @ (None | Some(Created::Open)) if self.stat.version == 0 => created,
             _ => Some(Created::Empty),
         };
-        // The znode that a rename creates has no TTL, so it loses the mark of a TTL lock.
-        Metadata { times, created, has_ttl_lock_mark: false, interim: None, ..metadata }
+        // Without a stored expiry, the znode that a rename creates has no TTL.
+        let has_ttl_lock_mark = metadata.has_ttl_lock_mark && metadata.expiry.is_some();
+        Metadata { times, created, has_ttl_lock_mark, interim: None, ..metadata }
     }
 }
 
@@ -112,8 +114,15 @@ impl RenameOperation {
     pub(crate) fn request(&self) -> Request<'_> {
         match self {
             RenameOperation::Create { path, data, acl, ephemeral } => {
-                let mode = if *ephemeral { CreateMode::Ephemeral } else { CreateMode::Persistent };
-                Request::Create(CreateRequest::new(path, data.clone(), acl.clone(), mode, 0))
+                let (mode, ttl_ms) = match Metadata::of(acl).expiry {
+                    _ if *ephemeral => (CreateMode::Ephemeral, 0),
+                    Some(Expiry::TimeToLive { milliseconds }) => {
+                        (CreateMode::PersistentWithTtl, milliseconds)
+                    }
+                    Some(Expiry::Container) => (CreateMode::Container, 0),
+                    None => (CreateMode::Persistent, 0),
+                };
+                Request::Create(CreateRequest::new(path, data.clone(), acl.clone(), mode, ttl_ms))
             }
             RenameOperation::CreateLockDirectory { path, acl } => Request::Create(
                 CreateRequest::new(path, None, acl.clone(), CreateMode::Container, 0),
@@ -227,7 +236,6 @@ pub(crate) fn replace_file(
     if source.stat.ephemeral_owner != target.ephemeral_owner {
         return move_subtree(std::slice::from_ref(source), to, Some(target), renamer);
     }
-    is_ephemeral(&source.stat, renamer.session)?;
     Ok(vec![
         RenameOperation::Set { path: to.to_string(), data: source.data.clone(), version: -1 },
         RenameOperation::Delete { path: source.path.clone(), version: source.stat.version },

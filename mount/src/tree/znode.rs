@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use znodefs::file_view::{self, FileKind};
 use znodefs::{Acl, SessionId, Stat, Zxid};
 
+use crate::metadata::Expiry;
 use crate::metadata::{Created, Metadata};
 
 /// A znode's data with its stat.
@@ -45,6 +46,19 @@ impl Znode {
     /// Returns whether the znode is not ephemeral. A stat does not show a TTL.
     pub(crate) fn is_persistent(&self) -> bool {
         self.stat.ephemeral_owner.0 == 0
+    }
+
+    /// Returns whether the znode ends by itself, as far as a mount can tell.
+    pub(crate) fn has_lifetime(&self) -> bool {
+        !self.is_persistent() || Metadata::of(&self.acl).expiry.is_some()
+    }
+
+    /// Returns whether the znode is a file with a TTL that is no lock, so that any host may renew it.
+    pub(crate) fn is_renewable(&self) -> bool {
+        let Metadata { expiry, has_ttl_lock_mark, .. } = Metadata::of(&self.acl);
+        matches!(expiry, Some(Expiry::TimeToLive { .. }))
+            && !has_ttl_lock_mark
+            && self.shape(None) == Shape::File
     }
 
     /// Returns whether the stat does not determine the file type, because the data may be empty or

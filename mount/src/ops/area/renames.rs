@@ -1,4 +1,5 @@
-//! Whether a renamed file is ephemeral. A lifetime from a suffix moves with the file. A lifetime
+//! The lifetime of a renamed file. One from a suffix moves with the file, and a file without one gets
+//! that of its new name. A lifetime
 //! from a lock area or a lock directory ends when the file leaves that directory. In a lock area, a
 //! file without a PID becomes persistent when a program renames it or takes a file lock on it.
 
@@ -60,11 +61,41 @@ pub(crate) async fn adapt_lifetime(
         let left = fs.cache.inode(from)?;
         from != to && !has_suffix && fs.tree.is_lock_directory(&left.path, &left.znode).await?
     };
-    if !becomes_ordinary {
-        return Ok(Lifetime::Continues);
+    if becomes_ordinary {
+        set_ordinary(source);
     }
-    set_ordinary(source);
-    Ok(Lifetime::BecomesPersistent)
+    if inherit_lifetime(fs, source, path, replaced) {
+        return Ok(Lifetime::Inherited);
+    }
+    Ok(if becomes_ordinary { Lifetime::BecomesPersistent } else { Lifetime::Continues })
+}
+
+/// Gives a permanent file the lifetime of its new name, as in `sed -i member`. Returns whether the
+/// name has one.
+fn inherit_lifetime(
+    fs: &Filesystem,
+    source: &mut MovedZnode,
+    path: &str,
+    replaced: Option<&Znode>,
+) -> bool {
+    let is_permanent =
+        source.stat.ephemeral_owner == SessionId(0) && Metadata::of(&source.acl).expiry.is_none();
+    if !is_permanent || source.is_directory() {
+        return false;
+    }
+    let (owner, marks) = match replaced {
+        Some(target) if target.has_lifetime() => {
+            (target.stat.ephemeral_owner, Metadata::of(&target.acl))
+        }
+        None if fs.locks.has_expired(path) => (fs.tree.session_id(), Metadata::default()),
+        _ => return false,
+    };
+    // Only a lock takes the place of a lock in an area.
+    if marks.has_area_lock_mark {
+        return false;
+    }
+    set_lifetime(source, owner, marks);
+    true
 }
 
 /// Checks whether a rename has put another PID into a lock, as in `mv pid.tmp lock/pid`.
@@ -102,8 +133,14 @@ pub(crate) fn set_ordinary(znode: &mut MovedZnode) {
 }
 
 fn set_lifetime(znode: &mut MovedZnode, owner: SessionId, marks: Metadata) {
-    let Metadata { has_area_lock_mark, holder, .. } = marks;
-    let metadata = Metadata { has_area_lock_mark, holder, ..Metadata::of(&znode.acl) };
+    let Metadata { has_area_lock_mark, has_ttl_lock_mark, expiry, holder, .. } = marks;
+    let metadata = Metadata {
+        has_area_lock_mark,
+        has_ttl_lock_mark,
+        expiry,
+        holder,
+        ..Metadata::of(&znode.acl)
+    };
     znode.acl = metadata.stored_in(&znode.acl);
     znode.stat.ephemeral_owner = owner;
 }

@@ -27,9 +27,6 @@ pub(super) struct RenamePlan<'a> {
     pub lifetime: Lifetime,
     pub destination: Destination,
     pub operations: Vec<RenameOperation>,
-    /// Whether a persistent file replaces an ephemeral one, as in `sed -i` of an `@eph` file. That
-    /// gets a warning.
-    pub makes_target_persistent: bool,
 }
 
 /// What happens at the new path.
@@ -50,8 +47,6 @@ impl<'a> RenamePlan<'a> {
     ) -> Result<RenamePlan<'a>> {
         let Operands { sources, shape, lifetime, target } = operands;
         let operations = operations_for(fs, &sources, shape, to, target.as_ref())?;
-        let makes_target_persistent =
-            target.as_ref().is_some_and(|(target, _)| makes_persistent(&sources[0], target));
 
         let sets_data = operations.first().is_some_and(RenameOperation::is_set);
         let destination = match target {
@@ -59,16 +54,7 @@ impl<'a> RenamePlan<'a> {
             Some((target, _)) if sets_data => Destination::Kept(target),
             Some((target, _)) => Destination::Recreated(target),
         };
-        Ok(RenamePlan {
-            from,
-            to,
-            sources,
-            shape,
-            lifetime,
-            destination,
-            operations,
-            makes_target_persistent,
-        })
+        Ok(RenamePlan { from, to, sources, shape, lifetime, destination, operations })
     }
 
     /// Returns the renamed znode itself, without those below it.
@@ -101,13 +87,6 @@ impl<'a> RenamePlan<'a> {
     }
 }
 
-/// Returns whether a persistent znode replaces one that a program has asked to be ephemeral.
-fn makes_persistent(source: &MovedZnode, target: &Znode) -> bool {
-    source.stat.ephemeral_owner.0 == 0
-        && !target.is_persistent()
-        && !Metadata::of(&target.acl).has_area_lock_mark
-}
-
 /// Returns the operations that move the sources to a path, where `target` may exist.
 fn operations_for(
     fs: &Filesystem,
@@ -118,14 +97,19 @@ fn operations_for(
 ) -> Result<Vec<RenameOperation>> {
     let renamer = renamer(fs);
     let to = &*place.path;
+    let expiry = |acl| Metadata::of(acl).expiry;
     let operations = match target {
         // Our own read-only files are deleted instead, since their ACL forbids a `setData`.
         Some((target, same))
-            if shape.is_leaf() && *same == shape && !fs.access.is_own_read_only(&target.acl) =>
+            if shape.is_leaf()
+                && *same == shape
+                && expiry(&sources[0].acl) == expiry(&target.acl)
+                && !fs.access.is_own_read_only(&target.acl) =>
         {
             let replacing_file = permissions::replacing_file(fs, &sources[0], target);
             if shape == Shape::File
                 && replacing_file.stat.ephemeral_owner == target.stat.ephemeral_owner
+                && (target.is_persistent() || fs.tree.own_session(&target.stat).is_some())
                 && permissions::differ(fs, &replacing_file, target)
                 && permissions::may_recreate(fs, place, target)
             {

@@ -43,9 +43,6 @@ pub(super) async fn finish(
         cache_new_value(fs, plan, sent_at, stats);
         store_moved(fs, plan.to, &target.stat, plan.source()).await;
     }
-    if plan.makes_target_persistent {
-        fs.locks.warn_made_persistent(&plan.to.path);
-    }
     area::note_renamed(fs, caller.thread, plan.to.dentry(), plan.source()).await;
 }
 

@@ -13,6 +13,7 @@ use crate::cache::{Dentry, Moment, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Attempt, Result, require};
 use crate::locks::Remover;
+use crate::metadata::Expiry;
 use crate::metadata::{Created, Metadata};
 use crate::naming;
 use crate::naming::suffix::Suffix;
@@ -48,7 +49,7 @@ pub(super) async fn try_move(
     }
 
     let sources = std::slice::from_ref(&source);
-    let acl = new_acl(fs, sources, to)?;
+    let acl = new_acl(fs, sources, to, suffix)?;
     let mode = suffix.create_mode();
     let ttl_ms = suffix.time_to_live_ms();
     let new = CreateRequest::new(&to.path, source.data.clone(), acl, mode, ttl_ms);
@@ -88,14 +89,16 @@ pub(super) async fn try_move(
 }
 
 /// Returns the ACL of the new znode, with the source's metadata.
-fn new_acl(fs: &Filesystem, sources: &[MovedZnode], to: &Name) -> Result<Vec<Acl>> {
+fn new_acl(fs: &Filesystem, sources: &[MovedZnode], to: &Name, suffix: Suffix) -> Result<Vec<Acl>> {
     let operations = check_copyable(move_subtree(sources, &to.path, None, renamer(fs)), sources)?;
     let mut acl = new_acls(&operations).next().map(|(_, acl)| acl.to_vec()).unwrap_or_default();
-    let metadata = Metadata::of(&acl);
-    let is_closed = metadata.created != Some(Created::Open);
-    if is_closed && fs.access.stores_metadata() && !to.omits_metadata && !acl.is_empty() {
-        // Other mounts see an ordinary rename, and must report the close of a new file.
-        acl = Metadata { created: Some(Created::Whole), ..metadata }.stored_in(&acl);
+    if fs.access.stores_metadata() && !to.omits_metadata && !acl.is_empty() {
+        let mut metadata = Metadata { expiry: Expiry::of(suffix), ..Metadata::of(&acl) };
+        if metadata.created != Some(Created::Open) {
+            // Other mounts see an ordinary rename, and must report the close of a new file.
+            metadata.created = Some(Created::Whole);
+        }
+        acl = metadata.stored_in(&acl);
     }
     Ok(acl)
 }
