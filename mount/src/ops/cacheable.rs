@@ -248,6 +248,7 @@ pub(crate) async fn open(
         {
             fs.prefetcher.file_read(&file).map(tokio::spawn);
         }
+
         files::open(fs, caller, inode, flags).await
     };
     end_with_open(fs, caller, inode, open).await

@@ -10,6 +10,7 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, ErrorCode, SessionId, Stat, path};
 
 use super::files::{self, Opened};
+use super::lifetimes::has_other_ttl;
 use super::lifetimes::suffix_within;
 use super::lock_znode::{self, NewZnode};
 use super::lookup::refresh::{NO_INODE, in_place, refresh};
@@ -572,7 +573,8 @@ async fn open_existing(
         let is_as_requested = if new.suffix.is_ephemeral() {
             fs.tree.own_session(&inode.znode.stat).is_some()
         } else {
-            new.suffix.time_to_live.is_none() && !new.suffix.container
+            let renews = inode.znode.is_renewable() && !has_other_ttl(new.suffix, &inode.znode);
+            (new.suffix.time_to_live.is_none() || renews) && !new.suffix.container
         };
         require(is_as_requested, Errno::EEXIST)?;
         require(!inode.shape.is_directory(), Errno::EISDIR)?;

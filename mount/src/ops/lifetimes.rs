@@ -15,6 +15,7 @@ use crate::caller::Caller;
 use crate::caller::processes::{Opening, RemovalCall, inspect};
 use crate::failure::{Failure, Result};
 use crate::kernel::InodeNo;
+use crate::metadata::{Expiry, Metadata};
 use crate::naming::suffix::Suffix;
 use crate::naming::{self};
 use crate::tree::lock_directory::may_be_lock_directory;
@@ -163,6 +164,7 @@ pub(crate) fn is_lock_placeholder(fs: &Filesystem, inode: InodeNo) -> bool {
 }
 
 /// Returns whether this mount holds a znode as a lock, and for process N if the suffix is `@pid=N`.
+/// A file with a TTL that is no lock belongs to every host.
 pub(super) async fn holds(
     fs: &Filesystem,
     caller: Caller,
@@ -170,7 +172,14 @@ pub(super) async fn holds(
     found: &Stat,
     suffix: Suffix,
 ) -> bool {
-    let Some(pid) = suffix.process else { return fs.locks.holds(path, found, None) };
+    let Some(pid) = suffix.process else {
+        if fs.locks.holds(path, found, None) {
+            return true;
+        }
+        let is_renewable = |znode: Znode| znode.stat.czxid == found.czxid && znode.is_renewable();
+        return suffix.time_to_live.is_some()
+            && fs.tree.fetch(path, None).await.ok().flatten().is_some_and(is_renewable);
+    };
     if fs.locks.registry().held(path, found).is_none() {
         return false;
     }
@@ -204,7 +213,14 @@ async fn is_lock_directory(fs: &Filesystem, Inode { path, znode, .. }: &Inode) -
 
 /// Returns whether an inode was found by a name with a suffix although this mount does not hold it.
 pub(super) fn is_of_other_holder(inode: &Inode) -> bool {
-    naming::has_suffix(&inode.name)
+    naming::has_suffix(&inode.name) && !inode.znode.is_renewable()
+}
+
+/// Returns whether a file is named with another TTL than the one that it has.
+pub(super) fn has_other_ttl(suffix: Suffix, znode: &Znode) -> bool {
+    let stored = Metadata::of(&znode.acl).expiry;
+    let differs = stored.is_some_and(|stored| Some(stored) != Expiry::of(suffix));
+    suffix.time_to_live.is_some() && differs && znode.shape(None) == Shape::File
 }
 
 /// Returns how to create a znode in a directory. Everything in a lock directory is ephemeral.

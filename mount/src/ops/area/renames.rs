@@ -132,7 +132,7 @@ pub(crate) fn set_ordinary(znode: &mut MovedZnode) {
     set_lifetime(znode, SessionId(0), Metadata::default());
 }
 
-fn set_lifetime(znode: &mut MovedZnode, owner: SessionId, marks: Metadata) {
+pub(crate) fn set_lifetime(znode: &mut MovedZnode, owner: SessionId, marks: Metadata) {
     let Metadata { has_area_lock_mark, has_ttl_lock_mark, expiry, holder, .. } = marks;
     let metadata = Metadata {
         has_area_lock_mark,

@@ -15,6 +15,7 @@ use crate::kernel::InodeNo;
 use crate::naming::suffix::Suffix;
 use crate::naming::{self, FileName};
 use crate::ops::access::want;
+use crate::ops::lifetimes::has_other_ttl;
 use crate::ops::lifetimes::{fits, holds};
 use crate::ops::{Filesystem, area};
 use crate::tree::{Shape, Znode};
@@ -147,7 +148,8 @@ async fn find_suffixed(
 
     // Another holder's znode gets an alias inode, through which it cannot be changed.
     let is_own = !suffix.is_limited() || holds(fs, caller, &path, &znode.stat, suffix).await;
-    let shown = if is_own {
+    // An open for writing finds a new TTL in the name of the alias.
+    let shown = if is_own && !has_other_ttl(suffix, &znode) {
         Shown::UnderName(plain_name)
     } else if znode.shape(None).is_directory() {
         Shown::As(Shape::AsDirectory)

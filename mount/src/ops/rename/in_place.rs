@@ -1,16 +1,22 @@
-//! Turns a file of a lock area into an ordinary one, by a rename onto its own name.
+//! Changes the lifetime of a file, by a rename onto its own name.
 
 use fuser::Errno;
 use znodefs::ErrorCode;
+use znodefs::SessionId;
 
 use super::commit::raise_barriers;
 use super::name::Name;
 use super::plan::{check_copyable, renamer};
 use super::record::move_files;
 use crate::cache::{Inode, Outcome};
+use crate::caller::Caller;
 use crate::failure::{Attempt, Result, Unless};
 use crate::kernel::{InodeNo, ThreadId};
 use crate::locks::Remover;
+use crate::metadata::{Expiry, Metadata};
+use crate::naming::{self, FileName};
+use crate::ops::access::want;
+use crate::ops::lifetimes::has_other_ttl;
 use crate::ops::{Filesystem, area};
 use crate::tree::rename::{move_subtree, new_acls};
 use crate::tree::{Shape, Target};
@@ -19,18 +25,43 @@ use crate::tree::{Shape, Target};
 /// must be able to open it to wait for that lock.
 pub(crate) async fn note_locked(fs: &Filesystem, thread: ThreadId, inode: InodeNo) {
     if let Some(file) = area::ephemeral_data(fs, inode)
-        && let Err(error) = Box::pin(make_ordinary(fs, thread, &file)).await
+        && let Err(error) = Box::pin(recreate(fs, thread, &file, None)).await
     {
         tracing::warn!(path = %file.path, %error, "cannot keep a locked file: it ends with this mount");
     }
 }
 
-/// Deletes an ephemeral file and creates it as a persistent one. Its inode and open files remain.
-async fn make_ordinary(fs: &Filesystem, thread: ThreadId, file: &Inode) -> Result<()> {
+/// Gives a file that is opened for writing as `NAME@ttl=TIME` that time, if it has another.
+pub(crate) async fn renew_ttl(fs: &Filesystem, caller: Caller, inode: InodeNo) -> Result<()> {
+    let is_alias = |file: &&Inode| naming::has_suffix(&file.name) && file.znode.is_renewable();
+    let Some(file) = fs.cache.inodes().get(inode).filter(is_alias).cloned() else { return Ok(()) };
+    let is_in_root = false;
+    match naming::parse((*file.name).as_ref(), is_in_root) {
+        Ok(FileName::Creation(_, suffix)) if has_other_ttl(suffix, &file.znode) => {
+            fs.access.check_writable()?;
+            fs.access.check(caller, &file, want::WRITE).await?;
+            recreate(fs, caller.thread, &file, Expiry::of(suffix)).await
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Deletes a file, and creates it without an owner and with this expiry. Its inode and open files
+/// remain.
+async fn recreate(
+    fs: &Filesystem,
+    thread: ThreadId,
+    file: &Inode,
+    expiry: Option<Expiry>,
+) -> Result<()> {
     let directory = fs.cache.directory(file.parent)?;
     let place = Name::new(&directory, (*file.name).as_ref(), znodefs::path::name(&file.path));
     for _ in 0..super::ATTEMPTS_MAX {
-        if try_recreate(fs, thread, file, &place).await.unless(ErrorCode::BadVersion)?.is_some() {
+        if try_recreate(fs, thread, file, &place, expiry)
+            .await
+            .unless(ErrorCode::BadVersion)?
+            .is_some()
+        {
             return Ok(());
         }
         fs.tree.catch_up().await?;
@@ -38,9 +69,14 @@ async fn make_ordinary(fs: &Filesystem, thread: ThreadId, file: &Inode) -> Resul
     Err(Errno::EBUSY.into())
 }
 
-/// Makes one attempt to create an ephemeral file again as a persistent one. Fails with `BadVersion`
-/// after concurrent changes.
-async fn try_recreate(fs: &Filesystem, thread: ThreadId, file: &Inode, place: &Name) -> Result<()> {
+/// Makes one attempt of [`recreate`]. Fails with `BadVersion` after concurrent changes.
+async fn try_recreate(
+    fs: &Filesystem,
+    thread: ThreadId,
+    file: &Inode,
+    place: &Name,
+    expiry: Option<Expiry>,
+) -> Result<()> {
     let sources = place.read(fs, Shape::File).await.unless(ErrorCode::NoNode)?;
     let mut sources = match sources {
         Some(Attempt::Done(sources)) if file.is(&sources[0].stat) => sources,
@@ -49,7 +85,7 @@ async fn try_recreate(fs: &Filesystem, thread: ThreadId, file: &Inode, place: &N
 
     let path = &*place.path;
     let conditions = [Target::with_acl(path, &sources[0].stat)];
-    area::set_ordinary(&mut sources[0]);
+    area::set_lifetime(&mut sources[0], SessionId(0), Metadata { expiry, ..Metadata::default() });
     let mut operations = check_copyable(move_subtree(&sources, path, None, renamer(fs)), &sources)?;
     // Both have the same path, so the deletion must precede the creation.
     operations.reverse();
