@@ -9,6 +9,7 @@ use super::access::{privacy, want};
 use super::create::current_acl;
 use super::estale::is_by_path;
 use super::files::{self, commit};
+use super::lifetimes::is_of_other_holder;
 use super::lookup::refresh::{in_place, refresh};
 use super::{Filesystem, area, lookup};
 use crate::cache::view::aliases::Relayed;
@@ -35,8 +36,9 @@ pub(crate) async fn setattr(
     fs.access.check_writable()?;
     prove_rename_before_change(fs, number, handle).await?;
     let meant = &fs.cache.inode(number)?;
+    // touch(1) sets the times by path after its open has failed, and would report success.
+    require(!is_of_other_holder(meant), Errno::EEXIST)?;
     area::check_inode(fs, number).await?;
-
     if change.mode.is_some() || change.uid.is_some() || change.gid.is_some() {
         check_not_lost(fs, caller, meant).await?;
         set_ownership(fs, caller, meant, change).await?;

@@ -107,7 +107,7 @@ Other names:
 
 In a shell:
   exec 9<> job-@seq; read -r name <&9     learn the name that @seq gave; then write to >&9
-  mkdir master@eph                        elect one host (or set -C and >); touch succeeds on all
+  mkdir master@eph                        elect one host; so do touch, and set -C with >
   getfattr -n user.znode.version FILE     print the version, which getfattr -d omits
   znode set --version N /PATH DATA        write only if the znode has that version
 
