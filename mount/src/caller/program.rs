@@ -8,6 +8,7 @@ use super::{Caller, read_proc};
 pub(crate) enum Program {
     /// cp(1), mv(1), tar(1) and their like, which create files exclusively but take no lock.
     Copier,
+    Flock,
     Ln,
     /// mkdir(1) without `-p`: it must fail if the name exists.
     Mkdir,
@@ -42,6 +43,7 @@ impl Program {
             // `mv -T` renames a prepared directory into place, and copies it across file systems.
             "mv" if has_option(&arguments(), &['T'], "no-target-directory") => Program::Other,
             "cp" | "mv" | "tar" | "bsdtar" | "cpio" | "rsync" | "unzip" => Program::Copier,
+            "flock" => Program::Flock,
             "ln" => Program::Ln,
             "install" => Program::Idempotent,
             "mkdir" => Program::of_mkdir(&arguments()),
@@ -131,7 +133,7 @@ mod tests {
 
     #[test]
     fn each_spelling_of_a_command_is_recognized() {
-        use Program::{Idempotent, Mkdir, Other, Tar};
+        use Program::{Copier, Idempotent, Mkdir, Other};
         for (line, expected) in [
             ("mkdir app", Mkdir),
             ("mkdir -vm 700 --mode=700 up-p", Mkdir),
@@ -142,7 +144,9 @@ mod tests {
             ("gnumkdir --parents app", Idempotent),
             ("busybox mkdir -pm700 app", Idempotent),
             ("install -d app", Idempotent),
-            ("gtar x", Tar),
+            ("gtar x", Copier),
+            ("mv report.csv run/", Copier),
+            ("mv -fT new lock", Other),
             ("python3 mkdir", Other),
             ("busybox", Other),
         ] {

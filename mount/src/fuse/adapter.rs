@@ -328,8 +328,8 @@ impl fuser::Filesystem for Adapter {
         self.start(request, inode, Call::Release(HandleNo(handle.0)), Reply::Empty(reply));
     }
 
-    fn opendir(&self, request: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.start(request, inode, Call::OpenDirectory, Reply::Open(reply));
+    fn opendir(&self, request: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        self.start(request, inode, Call::OpenDirectory(flags.0), Reply::Open(reply));
     }
 
     fn readdir(

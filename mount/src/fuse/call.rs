@@ -44,7 +44,7 @@ pub(crate) enum Call {
     Flush(LockKey, HandleNo),
     Fsync(HandleNo),
     Release(HandleNo),
-    OpenDirectory,
+    OpenDirectory(i32),
     ReadDirectory { handle: HandleNo, offset: u64, add: AddEntry },
     FsyncDirectory,
     ReleaseDirectory(HandleNo),
@@ -81,7 +81,7 @@ impl Call {
             Call::Lookup(_) | Call::GetAttributes(_) | Call::Access(_) | Call::ReadLink => None,
             Call::Open(_) | Call::Read { .. } | Call::Write { .. } | Call::Allocate => None,
             Call::Flush(..) | Call::Fsync(_) | Call::Release(_) | Call::Statfs => None,
-            Call::OpenDirectory | Call::ReadDirectory { .. } | Call::FsyncDirectory => None,
+            Call::OpenDirectory(_) | Call::ReadDirectory { .. } | Call::FsyncDirectory => None,
             Call::ReleaseDirectory(_) | Call::GetXattr(_) | Call::ListXattr => None,
             Call::TestLock(_) | Call::Lock { .. } | Call::Unlock(..) => None,
         }
@@ -93,7 +93,7 @@ impl Call {
         match self {
             Call::SetAttributes(..) | Call::SetXattr(..) => Some(Request::SetAttributes),
             _ if self.mutation(inode).is_some() => Some(Request::Change),
-            Call::Open(_) | Call::OpenDirectory => Some(Request::Open),
+            Call::Open(_) | Call::OpenDirectory(_) => Some(Request::Open),
             Call::GetAttributes(None) | Call::Access(_) => Some(Request::Attributes),
             Call::ReadLink | Call::GetXattr(_) => Some(Request::Passing),
             _ => None,
@@ -106,7 +106,7 @@ impl Call {
     pub(crate) fn reads_tree(&self) -> bool {
         match self {
             Call::Lookup(_) | Call::GetAttributes(_) | Call::Access(_) | Call::ReadLink => true,
-            Call::Open(_) | Call::OpenDirectory | Call::ReadDirectory { offset: 0, .. } => true,
+            Call::Open(_) | Call::OpenDirectory(_) | Call::ReadDirectory { offset: 0, .. } => true,
             Call::GetXattr(name) => name.as_encoded_bytes().starts_with(b"user."),
             _ => matches!(self, Call::ListXattr),
         }

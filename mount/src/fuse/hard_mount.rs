@@ -137,7 +137,7 @@ impl Wait {
         match call {
             // `df`, `umount` and the path to `@status` need GETATTR and OPENDIR of the root, also
             // in an outage.
-            Call::GetAttributes(_) | Call::OpenDirectory if inode == ROOT => Wait::Never,
+            Call::GetAttributes(_) | Call::OpenDirectory(_) if inode == ROOT => Wait::Never,
             Call::Lock { request, .. } if request.waiting.is_some() => Wait::InQueue,
             Call::Lock { .. } => Wait::Always,
             Call::Unlock(key, ..) if fs.locks.queues.table().holds(*key) => Wait::UntilCommitted,

@@ -22,12 +22,15 @@ use crate::caller::interrupt::{self, Interrupts};
 use crate::caller::{Caller, warn_invisible};
 use crate::failure::{Failure, Result};
 use crate::files::close_queue::QueuedClose;
+use crate::files::open_file::OpenMode;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::{Forget, HandleNo, InodeNo, NO_THREAD, RequestId};
 use crate::naming::has_suffix;
 use crate::ops::cacheable::{self, LookupOutcome, Validity};
 use crate::ops::estale::EstaleCheck;
 use crate::ops::files::close;
+use crate::ops::locking::pitfalls;
+use crate::ops::rename::in_place::renew_ttl;
 use crate::ops::{
     Filesystem, attributes, create, files, lifetimes, locking, lookup, remove, rename, xattr,
 };
@@ -369,7 +372,7 @@ fn is_of_outage(failure: &Failure) -> bool {
 /// outage, since mountpoint(1) and the path to `@status` need them, and df(1) may open it.
 async fn catch_up(fs: &Filesystem, inode: InodeNo, call: &Call) -> Result<()> {
     let caught_up = fs.tree.catch_up_together();
-    if inode != ROOT || !matches!(call, Call::GetAttributes(_) | Call::OpenDirectory) {
+    if inode != ROOT || !matches!(call, Call::GetAttributes(_) | Call::OpenDirectory(_)) {
         return caught_up.await;
     }
     let result = fs.tree.or_known(caught_up, |memory| (memory == Memory::Last).then_some(())).await;
@@ -425,7 +428,12 @@ async fn answer_from_tree(
                 .await
                 .map(done)
         }
-        Call::Open(flags) => estale.open(inode, *flags).await.map(Answer::Opened),
+        Call::Open(flags) => {
+            if OpenMode::of(*flags).write {
+                Box::pin(renew_ttl(fs, caller, inode)).await?;
+            }
+            estale.open(inode, *flags).await.map(Answer::Opened)
+        }
         Call::Read { handle, offset, length, is_paged: true } => {
             let reader = file(handle)?;
             Box::pin(page_leases::read(fs, caller, *handle, &reader, *offset, *length))
@@ -447,7 +455,10 @@ async fn answer_from_tree(
             release(fs, *handle).await;
             Ok(Answer::Done)
         }
-        Call::OpenDirectory => Box::pin(estale.opendir(inode)).await.map(Answer::OpenedDirectory),
+        Call::OpenDirectory(flags) => {
+            pitfalls::refuse_flock(fs, caller, inode, *flags).await?;
+            Box::pin(estale.opendir(inode)).await.map(Answer::OpenedDirectory)
+        }
         Call::ReadDirectory { handle, offset, add } => {
             fs.listings.read(*handle, *offset, add).await.map(Answer::Listed)
         }

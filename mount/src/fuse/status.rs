@@ -155,7 +155,7 @@ impl Status {
                 self.open.remove(*handle);
                 Answer::Done
             }
-            Call::OpenDirectory => Answer::OpenedDirectory((HandleNo(0), ListingValidity::None)),
+            Call::OpenDirectory(_) => Answer::OpenedDirectory((HandleNo(0), ListingValidity::None)),
             Call::ReadDirectory { offset, add, .. } => {
                 let names = [(".", DIRECTORY), ("..", ROOT)].into_iter().chain(files()).enumerate();
                 for (index, (name, number)) in names.skip(*offset as usize) {

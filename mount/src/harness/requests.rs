@@ -150,7 +150,7 @@ impl CacheableRequests {
     pub async fn create(&self, caller: Caller, (parent, name): Name<'_>, mode: u32, flags: i32) -> Result<(LookupReply, Opened, Duration)>
         { expect!(Created, self.call(caller, parent, Call::Create { name: name.into(), mode, flags }).await) }
     pub async fn opendir(&self, caller: Caller, inode: InodeNo) -> Result<(HandleNo, ListingValidity)>
-        { expect!(OpenedDirectory, self.call(caller, inode, Call::OpenDirectory).await) }
+        { expect!(OpenedDirectory, self.call(caller, inode, Call::OpenDirectory(libc::O_DIRECTORY)).await) }
     pub async fn read(&self, caller: Caller, handle: HandleNo, offset: u64, length: usize) -> Result<Bytes>
         { expect!(Data, self.call(caller, inode_of(&self.filesystem, handle), Call::Read { handle, offset, length, is_paged: false }).await) }
     pub async fn flush(&self, caller: Caller, handle: HandleNo, owner: OwnerId) -> Result<()> {
@@ -220,7 +220,7 @@ impl Filesystem {
     pub async fn rename(&self, caller: Caller, (parent, name): Name<'_>, (new_parent, new_name): Name<'_>, kind: RenameKind) -> Result<()>
         { change(self, caller, parent, Call::Rename { name: name.into(), new_parent, new_name: new_name.into(), kind }).await }
     pub async fn opendir(&self, caller: Caller, inode: InodeNo) -> Result<(HandleNo, ListingValidity)>
-        { expect!(OpenedDirectory, self.call(caller, inode, Call::OpenDirectory).await) }
+        { expect!(OpenedDirectory, self.call(caller, inode, Call::OpenDirectory(libc::O_DIRECTORY)).await) }
     pub async fn fsyncdir(&self, inode: InodeNo) -> Result<()>
         { self.call(ANONYMOUS, inode, Call::FsyncDirectory).await.map(drop) }
     pub fn releasedir(&self, handle: HandleNo)

@@ -1,14 +1,17 @@
 //! Warns of two file locks that do not exclude other hosts: flock(2) on a directory, and a lock on
 //! a file that another host renames. In neither case does the mount get a request that it could
-//! refuse.
+//! refuse, but flock(1) can be refused at its open.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use fuser::Errno;
 use znodefs::client::Operations;
 
+use crate::caller::program::Program;
 use crate::caller::{Caller, exists};
+use crate::failure::{Failure, Result};
 use crate::kernel::mutex::Mutex;
 use crate::kernel::{HandleNo, InodeNo, ThreadId};
 use crate::locks::warnings::Topic;
@@ -23,6 +26,20 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// are still open, to check them for flock(2).
 #[derive(Default)]
 pub(crate) struct OpenedDirectories(Mutex<Vec<(Caller, HandleNo)>>);
+
+/// Fails if flock(1) opens a directory. Unlike a program that lists it, it passes no `O_DIRECTORY`.
+pub(crate) async fn refuse_flock(
+    fs: &Filesystem,
+    caller: Caller,
+    directory: InodeNo,
+    flags: i32,
+) -> Result<()> {
+    if flags & libc::O_DIRECTORY != 0 || caller.inspect(Caller::program).await != Program::Flock {
+        return Ok(());
+    }
+    let reason = "flock on a directory would exclude no other host (lock a file instead)";
+    Err(Failure::explained(Errno::ENOLCK, &fs.cache.inode(directory)?.path, reason))
+}
 
 /// Warns if the caller goes on to lock a directory that it has opened.
 pub(crate) fn directory_opened(fs: &Arc<Filesystem>, caller: Caller, handle: HandleNo) {

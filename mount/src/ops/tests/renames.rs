@@ -60,8 +60,14 @@ async fn an_open_that_arrives_after_the_expiry_of_the_old_name_is_retried() {
     let parent = mount.inode("/d").await;
     let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
     while filesystem.cache.lock().take_expiring(parent).is_some() {}
-    assert_eq!(ask(&filesystem, UNTRACED, moved, Call::OpenDirectory).await, Err(Errno::ESTALE));
-    assert_eq!(ask(&filesystem, UNTRACED, moved, Call::OpenDirectory).await, Ok(()));
+    assert_eq!(
+        ask(&filesystem, UNTRACED, moved, Call::OpenDirectory(libc::O_DIRECTORY)).await,
+        Err(Errno::ESTALE)
+    );
+    assert_eq!(
+        ask(&filesystem, UNTRACED, moved, Call::OpenDirectory(libc::O_DIRECTORY)).await,
+        Ok(())
+    );
 }
 
 #[tokio::test]
@@ -100,7 +106,7 @@ async fn a_refusal_waits_for_the_expiry_of_the_old_name_and_is_the_only_one() {
     filesystem.cache.start_caching();
     let parent = mount.inode("/d").await;
     let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
-    let open = || ask(&filesystem, UNTRACED, moved, Call::OpenDirectory);
+    let open = || ask(&filesystem, UNTRACED, moved, Call::OpenDirectory(libc::O_DIRECTORY));
     let mut first = std::pin::pin!(open());
     assert!(first.as_mut().now_or_never().is_none());
     while filesystem.cache.lock().take_expiring(parent).is_some() {}
@@ -125,9 +131,13 @@ async fn an_outage_keeps_the_only_estale_retry_for_a_name_that_is_certainly_old(
     let (mount, filesystem) = announcing().await;
     let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
     mount.tree.enter(SessionState::Suspended);
-    assert!(ask(&filesystem, UNTRACED, moved, Call::OpenDirectory).await.is_ok());
+    assert!(
+        ask(&filesystem, UNTRACED, moved, Call::OpenDirectory(libc::O_DIRECTORY)).await.is_ok()
+    );
     mount.tree.enter(SessionState::Connected);
-    assert!(ask(&filesystem, UNTRACED, moved, Call::OpenDirectory).await.is_err());
+    assert!(
+        ask(&filesystem, UNTRACED, moved, Call::OpenDirectory(libc::O_DIRECTORY)).await.is_err()
+    );
 }
 
 /// Linux makes only one ESTALE retry, which a concurrent removal may need.
@@ -137,7 +147,10 @@ async fn a_fresh_mount_refuses_no_call_once_the_old_name_has_expired() {
     let parent = mount.inode("/d").await;
     let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
     while filesystem.cache.lock().take_expiring(parent).is_some() {}
-    assert_eq!(ask(&filesystem, UNTRACED, moved, Call::OpenDirectory).await, Ok(()));
+    assert_eq!(
+        ask(&filesystem, UNTRACED, moved, Call::OpenDirectory(libc::O_DIRECTORY)).await,
+        Ok(())
+    );
 }
 
 #[tokio::test]
