@@ -1,6 +1,7 @@
 //! The queues of file locks at the servers. Each request waits in a [`LockQueue`] as a separate
 //! task.
 
+pub(crate) mod renames;
 pub(crate) mod take_over;
 
 use std::num::NonZeroUsize;
@@ -232,16 +233,18 @@ impl Queues {
         let unlocked = self.table().unlock(key, range);
         match unlocked {
             Unlocked::Nothing => {}
-            Unlocked::Release(held) => leave(&self.tree, held).await,
+            Unlocked::Release(held) => self.release(held).await,
             Unlocked::Weaken(held) => {
                 self.weaken(self.queue(znode_path, UNKNOWN_HOLDER), key, held).await
             }
         }
     }
 
-    /// Deletes a contender, so that the next one gets the lock.
-    pub(crate) async fn release(&self, held: LockTicket) {
-        leave(&self.tree, held).await;
+    /// Deletes contenders, so that the next ones get the lock.
+    pub(crate) async fn release(&self, contenders: impl IntoIterator<Item = LockTicket>) {
+        for held in contenders {
+            leave(&self.tree, held).await;
+        }
     }
 
     /// Polls until a process has closed a file that it has locked. Returns false if the lock ends
@@ -281,7 +284,7 @@ impl Queues {
         let queues = self.clone();
         tokio::spawn(async move {
             loop {
-                let is_ours = queues.table().held(key) == Some(&held);
+                let is_ours = queues.table().contenders(key).any(|own| *own == held);
                 if !is_ours {
                     return;
                 }
@@ -311,7 +314,8 @@ impl Queues {
 
     fn lose(&self, key: LockKey, held: &LockTicket) {
         let mut table = self.table();
-        if table.lost(key, &held.contender) {
+        if let Some(others) = table.lost(key, &held.contender) {
+            self.release_later(others);
             let mut registry = self.shared.registry.lock();
             if let Some(id) = registry.of_file_lock(key).map(Lock::id) {
                 registry.lose(id);
@@ -439,9 +443,8 @@ impl PendingLock {
 
         // Two holders of shared locks that both want an exclusive one would deadlock. Release the
         // shared lock first, as flock(2) does.
-        let held =
-            if shared.is_some() { self.queues.table().unlock_all(self.request.key) } else { None };
-        if let Some(held) = held {
+        if shared.is_some() {
+            let held = self.queues.table().unlock_all(self.request.key);
             self.queues.release(held).await;
         }
 

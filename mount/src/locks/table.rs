@@ -44,8 +44,8 @@ pub(crate) enum LockPlan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unlocked {
     Nothing,
-    /// Delete the contender.
-    Release(LockTicket),
+    /// Delete the contenders.
+    Release(Vec<LockTicket>),
     /// Replace the exclusive contender with a shared one.
     Weaken(LockTicket),
 }
@@ -54,8 +54,17 @@ pub(crate) enum Unlocked {
 struct Owner {
     ranges: Ranges,
     held: Option<LockTicket>,
+    /// The contenders in the queues of the file's former names, after local renames.
+    #[serde(default)]
+    former: Vec<LockTicket>,
     /// The process that locked last, or `NO_PROCESS`.
     process: RawPid,
+}
+
+impl Owner {
+    fn contenders(&self) -> impl Iterator<Item = &LockTicket> {
+        self.held.iter().chain(&self.former)
+    }
 }
 
 /// The locks of all owners.
@@ -107,10 +116,7 @@ impl LockTable {
         let Some(owner) = self.owners.get_mut(&key) else { return Unlocked::Nothing };
         owner.ranges.set(range, None);
         match (owner.ranges.strongest(), &owner.held) {
-            (None, _) => {
-                let held = self.owners.remove(&key).and_then(|owner| owner.held);
-                held.map_or(Unlocked::Nothing, Unlocked::Release)
-            }
+            (None, _) => Unlocked::Release(self.unlock_all(key)),
             (Some(LockMode::Shared), Some(held)) if held.mode == LockMode::Exclusive => {
                 Unlocked::Weaken(held.clone())
             }
@@ -118,9 +124,36 @@ impl LockTable {
         }
     }
 
-    /// Removes all locks of an owner, and returns the contender to delete.
-    pub(crate) fn unlock_all(&mut self, key: LockKey) -> Option<LockTicket> {
-        self.owners.remove(&key)?.held
+    /// Removes all locks of an owner, and returns the contenders to delete.
+    pub(crate) fn unlock_all(&mut self, key: LockKey) -> Vec<LockTicket> {
+        self.owners.remove(&key).iter().flat_map(Owner::contenders).cloned().collect()
+    }
+
+    /// Returns each owner of a lock on a file, with its process and its contender.
+    pub(crate) fn holders(&self, inode: InodeNo) -> Vec<(LockKey, RawPid, LockTicket)> {
+        let of_file = self.owners.iter().filter(|(key, _)| key.inode == inode);
+        of_file
+            .filter_map(|(key, owner)| Some((*key, owner.process, owner.held.clone()?)))
+            .collect()
+    }
+
+    /// Returns an owner's contenders, also those for former names.
+    pub(crate) fn contenders(&self, key: LockKey) -> impl Iterator<Item = &LockTicket> {
+        self.owners.get(&key).into_iter().flat_map(Owner::contenders)
+    }
+
+    /// Makes a contender that of the file's present name. Returns false if the owner has unlocked.
+    pub(crate) fn renamed(&mut self, key: LockKey, present: LockTicket) -> bool {
+        let Some(owner) = self.owners.get_mut(&key) else { return false };
+        owner.former.extend(owner.held.replace(present.clone()));
+        owner.former.retain(|former| *former != present);
+        true
+    }
+
+    /// Removes a contender for a name that the file has not got. Returns whether the owner had it.
+    pub(crate) fn forget_former(&mut self, key: LockKey, former: &LockTicket) -> bool {
+        let Some(owner) = self.owners.get_mut(&key) else { return false };
+        owner.former.extract_if(.., |other| other == former).count() > 0
     }
 
     /// Returns whether an owner has locked any part of a file.
@@ -134,7 +167,11 @@ impl LockTable {
     }
 
     pub(crate) fn all_held(&self) -> Vec<(LockKey, LockTicket)> {
-        self.owners.iter().filter_map(|(key, owner)| Some((*key, owner.held.clone()?))).collect()
+        let all = self
+            .owners
+            .keys()
+            .flat_map(|key| self.contenders(*key).map(|held| (*key, held.clone())));
+        all.collect()
     }
 
     /// Replaces the exclusive contender `from` with a shared one if that is still sufficient.
@@ -152,10 +189,12 @@ impl LockTable {
     }
 
     /// Removes the locks of an owner whose contender was deleted by its session's end or another
-    /// client. Returns whether it had any.
-    pub(crate) fn lost(&mut self, key: LockKey, contender: &str) -> bool {
-        self.held(key).is_some_and(|held| held.contender == contender)
-            && self.owners.remove(&key).is_some()
+    /// client. Returns its other contenders, or `None` if it did not have that one.
+    pub(crate) fn lost(&mut self, key: LockKey, contender: &str) -> Option<Vec<LockTicket>> {
+        self.contenders(key).find(|held| held.contender == contender)?;
+        let mut others = self.unlock_all(key);
+        others.retain(|held| held.contender != contender);
+        Some(others)
     }
 
     /// Returns an owner's contender.
@@ -242,7 +281,7 @@ mod tests {
         assert_eq!(grant(&mut table, WHOLE, "x", Exclusive), Some(held("s", Shared)));
         assert_eq!(table.plan(KEY, WHOLE, Shared), LockPlan::Weaken(held("x", Exclusive)));
         assert!(table.weakened(KEY, "x", held("s2", Shared)));
-        assert_eq!(table.unlock(KEY, WHOLE), Unlocked::Release(held("s2", Shared)));
+        assert_eq!(table.unlock(KEY, WHOLE), Unlocked::Release(vec![held("s2", Shared)]));
         assert!(table.owners.is_empty());
         assert_eq!(table.unlock(KEY, WHOLE), Unlocked::Nothing);
     }
@@ -256,7 +295,7 @@ mod tests {
         assert!(matches!(table.plan(KEY, (5, 5), Exclusive), LockPlan::Upgrade(_)));
         grant(&mut table, (5, 5), "x", Exclusive);
         assert_eq!(table.unlock(KEY, (5, 5)), Unlocked::Weaken(held("x", Exclusive)));
-        assert_eq!(table.unlock(KEY, WHOLE), Unlocked::Release(held("x", Exclusive)));
+        assert_eq!(table.unlock(KEY, WHOLE), Unlocked::Release(vec![held("x", Exclusive)]));
     }
 
     #[test]
@@ -289,8 +328,8 @@ mod tests {
         let mut table = LockTable::default();
         grant(&mut table, WHOLE, "x", Exclusive);
         assert_eq!(table.process_of("x"), Some(100));
-        assert!(!table.lost(KEY, "earlier"));
-        assert!(table.lost(KEY, "x"));
+        assert_eq!(table.lost(KEY, "earlier"), None);
+        assert_eq!(table.lost(KEY, "x"), Some(Vec::new()));
         assert_eq!(table.plan(KEY, WHOLE, Exclusive), LockPlan::Acquire);
     }
 

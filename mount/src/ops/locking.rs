@@ -173,9 +173,7 @@ pub(super) fn release_after_close(fs: &Filesystem, key: LockKey, process: RawPid
             let _delay = locks.delay_take_over();
             let held = locks.queues.table().unlock_all(key);
             committer.end_file_lock(key).await;
-            if let Some(held) = held {
-                locks.queues.release(held).await;
-            }
+            locks.queues.release(held).await;
         }
     });
 }

@@ -11,7 +11,7 @@ mod check;
 mod commit;
 mod data;
 mod exchange;
-pub(super) mod in_place;
+pub(crate) mod in_place;
 mod incomplete;
 mod name;
 mod no_copy;
@@ -91,8 +91,18 @@ async fn rename_names(
     commit_moving_files(fs, [&from, &to], kind).await?;
 
     let source = fs.cache.find(parent, &from.shown);
+    let is_plain = kind != RenameKind::Exchange && to.suffix.is_none();
+    let covers = match source.as_ref().filter(|_| is_plain) {
+        Some(source) => fs.locks.queues.cover(source.number, &to.path).await?,
+        None => Vec::new(),
+    };
     let looked_up: Vec<_> = [old, new].into_iter().chain(source).collect();
-    rename_with_retries(fs, caller, [from, to], kind, &looked_up).await
+    let renamed = rename_with_retries(fs, caller, [from, to], kind, &looked_up).await;
+    // A rename that has timed out may have been made.
+    if renamed.as_ref().is_err_and(|failure| !failure.may_be_applied()) {
+        fs.locks.queues.uncover(covers).await;
+    }
+    renamed
 }
 
 /// Commits the open files that will move, so that the new name never shows an incomplete value.

@@ -5,7 +5,6 @@ pub(crate) mod hard;
 
 use std::sync::Arc;
 
-use fuser::Errno;
 use znodefs::recipe::LockTicket;
 
 use super::{closed, commit};
@@ -67,7 +66,7 @@ pub(crate) async fn release_contenders(
     for held in held {
         // After a failure the changes stay buffered, and the writer's own close reports the error.
         let _ = commit(fs, Trigger::LockClosed, thread, inode, None).await;
-        fs.locks.queues.release(held).await;
+        fs.locks.queues.release([held]).await;
     }
 }
 
@@ -90,9 +89,9 @@ pub(crate) fn release(fs: &Filesystem, handle: HandleNo) -> Option<Closing> {
     // The kernel sends no unlock for the locks of an open file.
     let unlock = |lock: &Lock| match lock.kind {
         LockKind::File(key, _) => fs.locks.queues.table().unlock_all(key),
-        LockKind::Znode(_) => None,
+        LockKind::Znode(_) => Vec::new(),
     };
-    let held: Vec<_> = ended.iter().filter_map(unlock).collect();
+    let held: Vec<_> = ended.iter().flat_map(unlock).collect();
 
     let deletes_znode = ended.iter().any(|lock| lock.znode().is_some());
     if deletes_znode {
