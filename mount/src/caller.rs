@@ -38,7 +38,7 @@
 //! | a failed call that removes or writes; `rm` and its operands | whether `@status/problems` names a lock | `ops/lock_znode/failed_calls.rs` |
 //! | **ancestry** | | |
 //! | ancestors, with a second of grace | holder, fence, and output under a lock | `locks/holder.rs`, `locks/fences.rs` |
-//! | a written number that is an ancestor's PID | that a lock ends with that process | `ops/area/pid_file.rs` |
+//! | a written number that is an ancestor's PID | that a lock ends with that process, and that its file is committed while it is open | `ops/area/pid_file.rs` |
 //! | the exclusive creator of `@eph` or `@ttl`, its parent and later children | that `-o hard` drops kept data | `locks/unfenced.rs` |
 //! | the ancestors of a remover | whose files `rmdir` commits | `ops/remove.rs` |
 //! | process group, local locks, bind mounts | warnings | `caller/locks.rs`, `caller/mounts.rs` |

@@ -161,6 +161,8 @@ pub(crate) enum Origin {
     /// The handle may write even if the mode forbids it: it has created the file, or was open
     /// before a local chmod.
     Privileged,
+    /// Like `Privileged`, for a file that was created with `O_WRONLY` and `O_EXCL`.
+    Exclusive,
     /// Like `Privileged`, for a new item of a queue.
     Sequential,
     /// The file was created with `O_RDWR` and `O_EXCL`, as by mkstemp(3).
@@ -235,7 +237,7 @@ impl OpenFile {
 
     /// Like [`OpenFile::created`], for `O_EXCL`.
     pub(crate) fn created_exclusively(mode: OpenMode, opener: ThreadId) -> OpenFile {
-        let origin = if mode.read { Origin::Temporary } else { Origin::Privileged };
+        let origin = if mode.read { Origin::Temporary } else { Origin::Exclusive };
         OpenFile { origin, ..OpenFile::created(mode, opener) }
     }
 
@@ -288,6 +290,10 @@ impl OpenFile {
     /// Records a local chmod. As on a disk, a handle that is already open may go on writing.
     pub(crate) fn mode_changed(&mut self) {
         self.origin = self.origin.max(Origin::Privileged);
+    }
+
+    pub(crate) fn was_created_exclusively(&self) -> bool {
+        matches!(self.origin, Origin::Exclusive | Origin::Temporary)
     }
 
     /// Returns whether writing is permitted whatever the mode.

@@ -24,7 +24,7 @@ use crate::naming::HOLDER;
 use crate::tree::Znode;
 use crate::tree::lock_directory::may_be_lock_directory;
 pub(super) use next_job::{left_behind, note_lookup};
-pub(super) use pid_file::{note_removed, note_value, note_write};
+pub(super) use pid_file::{note_own_pid, note_removed, note_value, note_write};
 pub(super) use renames::{
     adapt_lifetime, ephemeral_data, may_move_directory, note_renamed, set_lifetime, set_ordinary,
 };

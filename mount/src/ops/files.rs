@@ -29,6 +29,7 @@ use crate::files::open_file::{CommitExtent, OpenFile, OpenMode, ReadStep, TooLar
 use crate::files::policy::Trigger;
 use crate::kernel::{HandleNo, InodeNo, NO_THREAD, RawPid, ThreadId};
 use crate::locks::warnings::Topic;
+use crate::tree::catch_up;
 use crate::tree::stale::Read;
 use crate::tree::{Content, Znode};
 
@@ -371,7 +372,7 @@ async fn warn_of_bind_mount(fs: &Filesystem, caller: Caller, Inode { name, path,
 /// Registers an open file, and returns its handle.
 pub(super) fn add(fs: &Filesystem, inode: &Inode, mut file: OpenFile) -> Opened {
     file.promised_at = Some(fs.tree.now());
-    file.quota_length_max = room::at_open(fs);
+    file.quota_length_max = catch_up::length_max();
     let is_stream = file.has_cursor();
     let mode = file.mode();
     // Any close by a process releases its fcntl(2) locks on the file.
@@ -577,8 +578,11 @@ pub(crate) async fn write(
     }
 
     let range = file.state().range_of_write(offset, bytes.len());
-    room::renew(fs, file, range.map_or(0, |(_, end)| end as u64)).await?;
+    room::renew(fs, file, range.map_or(0, |(_, end)| end as u64)).await;
     buffer(fs, file, offset, bytes)?;
+    if offset == 0 && file.state().was_created_exclusively() {
+        area::note_own_pid(fs, caller.thread, file, bytes).await;
+    }
     area::note_write(fs, caller.thread, file, offset).await;
     fs.committer.commit_named(Trigger::Change, file).await
 }
@@ -619,7 +623,7 @@ pub(super) async fn truncate(
 ) -> Result<()> {
     fs.committer.admit_writer(file, caller.thread).await?;
     fs.committer.commit_named(Trigger::Overwrite, file).await?;
-    room::renew(fs, file, size).await?;
+    room::renew(fs, file, size).await;
     let effect = if size == 0 { ChangeEffect::Empties } else { ChangeEffect::Modifies };
     change(fs, file, effect, |state, length_max| state.truncate(size, length_max))?;
     fs.cache.truncated(file.inode, size as usize);
@@ -643,7 +647,7 @@ fn change(
     let is_abandoned = file.state().is_abandoned;
     if is_abandoned && had_data {
         fs.committer.report_loss(file, "the rest of the new value did not fit");
-    } else if is_abandoned {
+    } else if is_abandoned || applied.is_err() && errno == Errno::EDQUOT {
         fs.committer.mark_incomplete(file);
     }
 

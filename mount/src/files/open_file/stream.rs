@@ -38,6 +38,9 @@ pub(crate) struct Stream {
     pub in_doubt: Option<InDoubtAppend>,
     /// Whether the servers have refused the `setACL` that marks a value as interim.
     pub is_unmarked: bool,
+    /// Whether the file was created exclusively, and begins with the PID of its writer.
+    #[serde(default)]
+    pub has_pid: bool,
     /// Whether the warning was logged that buffered data waits for the file's close.
     pub is_logged: bool,
 }
@@ -148,9 +151,10 @@ impl OpenFile {
         }
     }
 
-    /// Returns whether the file gets interim commits: it is a log, or is locked and short.
+    /// Returns whether the file gets interim commits: it is a log, or a short lock file.
     fn streams(&self, is_locked: bool) -> bool {
-        self.is_log() || is_locked && self.size_known() < LOCKED_LENGTH_LIMIT
+        self.is_log()
+            || (is_locked || self.stream.has_pid) && self.size_known() < LOCKED_LENGTH_LIMIT
     }
 
     /// Returns whether writes append to an existing value, as with `>>`, and are not the parts of a

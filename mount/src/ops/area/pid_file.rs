@@ -105,6 +105,26 @@ fn lock_with(fs: &Filesystem, file: &Inode) -> Option<(Lock, PidFileKind)> {
     }
 }
 
+/// Checks whether a write has put the PID of its writer, or of an ancestor, into a file that was created
+/// exclusively. Others take such a lock file for stale while it is empty, so it is committed without a
+/// close, in any directory.
+pub(crate) async fn note_own_pid(
+    fs: &Filesystem,
+    thread: ThreadId,
+    file: &FileHandle,
+    bytes: &[u8],
+) {
+    let Some(pid) = parse(bytes).filter(|pid| *pid != 1) else { return };
+    let is_own = inspect(&fs.locks.processes, move |processes| {
+        let named = processes.find(Caller::of_thread(thread), pid);
+        named.is_ok_and(|named| processes.lineage(thread).contains(&named))
+    });
+    if is_own.await {
+        file.state().stream.has_pid = true;
+        fs.committer.set_timer();
+    }
+}
+
 /// Checks whether a write has put a PID into a lock. This cannot wait for the commit, when the
 /// writer may have exited.
 pub(crate) async fn note_write(fs: &Filesystem, thread: ThreadId, file: &FileHandle, offset: u64) {
