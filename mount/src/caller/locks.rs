@@ -1,11 +1,14 @@
-//! Describes the process that takes a lock, for holder names and warnings. No locking decision
-//! depends on it.
+//! Describes the process that takes a lock, and finds the background jobs that it has left behind.
 
 use std::collections::HashSet;
 
+use nix::unistd::{Pid, getpgid};
 use procfs_core::process::{Stat, StatFlags};
+use serde::{Deserialize, Serialize};
 
+use super::status_of;
 use super::{Caller, descriptors, is_in_proc, numbers_in, stat_of};
+use crate::kernel::RawPid;
 use crate::kernel::{InodeNo, ThreadId};
 
 /// Commands that create a lock for the script that runs them, and exit.
@@ -45,8 +48,8 @@ impl Caller {
 }
 
 /// A script's process and its process group. Background jobs stay in that group when the script ends.
-#[derive(Clone, Copy)]
-pub(crate) struct Job {
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Job {
     group: i32,
     /// The process's start time and PID, which order processes by age.
     start: (u64, i32),
@@ -58,18 +61,23 @@ impl Job {
             .map(|stat| Job { group: stat.pgrp, start: (stat.starttime, stat.pid) })
     }
 
-    /// Returns `PID:PROGRAM` of a younger process of the group that has lost its parent.
-    pub(crate) fn find_orphan(self) -> Option<String> {
-        let is_orphan = |stat: &Stat| {
-            stat.pgrp == self.group
-                && stat.state != 'Z'
-                && (stat.starttime, stat.pid) > self.start
-                && (stat.ppid == 1
-                    || stat_of(ThreadId::main_of(stat.ppid as u32))
-                        .is_some_and(|parent| parent.session != stat.session))
+    /// Returns a younger process of the group that has lost its parent.
+    pub(crate) fn find_orphan(self) -> Option<RawPid> {
+        // An orphan's parent is process 1 of a namespace, or a subreaper such as systemd.
+        let is_reaper = |parent: ThreadId, session| {
+            let pids = status_of(parent).and_then(|status| status.nspid).unwrap_or_default();
+            pids.last() == Some(&1) || stat_of(parent).is_some_and(|stat| stat.session != session)
         };
-        let orphan =
-            numbers_in("/proc").map(ThreadId::main_of).filter_map(stat_of).find(is_orphan)?;
-        Some(format!("{}:{}", orphan.pid, orphan.comm))
+        let is_orphan = |stat: &Stat| {
+            stat.state != 'Z'
+                && (stat.starttime, stat.pid) > self.start
+                && is_reaper(ThreadId::main_of(stat.ppid as u32), stat.session)
+        };
+        // getpgid(2) never waits, unlike a read of a stranger's `stat`.
+        let group = Ok(Pid::from_raw(self.group));
+        let members =
+            numbers_in("/proc").filter(|pid| getpgid(Some(Pid::from_raw(*pid as i32))) == group);
+        let orphan = members.map(ThreadId::main_of).filter_map(stat_of).find(is_orphan)?;
+        Some(orphan.pid as RawPid)
     }
 }

@@ -13,6 +13,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::descriptors::Scans;
+use super::locks::Job;
 use super::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
 use super::system_call::{
     has_path_argument, is_removing, only_creates, only_reads, removal_call, wants_process_lock,
@@ -197,6 +198,14 @@ impl Processes for Proc {
         let process = found.ok_or(Errno::ESRCH)?.id;
         let owner = status_of(ThreadId::main_of(pid)).ok_or(Errno::ESRCH)?.ruid;
         if caller.uid == 0 || caller.uid == owner { Ok(process) } else { Err(Errno::EPERM) }
+    }
+
+    fn job_of(&self, script: ProcessId) -> Option<Job> {
+        Job::of(Caller::of_process(script.pid))
+    }
+
+    fn find_orphan(&self, job: Job) -> Option<ProcessId> {
+        self.lineage(ThreadId::main_of(job.find_orphan()?)).first().copied()
     }
 
     fn watch(&self, process: ProcessId) -> Result<Waiting<()>, Errno> {

@@ -8,6 +8,7 @@ use fuser::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::descriptors::Scans;
+use super::locks::Job;
 use super::{Caller, execve};
 use crate::kernel::Waiting;
 use crate::kernel::{InodeNo, RawPid, ThreadId};
@@ -136,6 +137,16 @@ pub trait Processes: Send + Sync + 'static {
     ///
     /// `ESRCH` without one; `EPERM` if it belongs to another user or the caller is invisible.
     fn find(&self, caller: Caller, pid: RawPid) -> Result<ProcessId, Errno>;
+
+    /// Returns the process group of a script, in which its background jobs stay.
+    fn job_of(&self, _script: ProcessId) -> Option<Job> {
+        None
+    }
+
+    /// Returns a background job that runs on after its script has exited.
+    fn find_orphan(&self, _job: Job) -> Option<ProcessId> {
+        None
+    }
 
     /// Returns a future that waits until a process has ended, even as a zombie.
     fn watch(&self, process: ProcessId) -> Result<Waiting<()>, Errno>;

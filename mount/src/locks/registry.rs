@@ -14,6 +14,7 @@ use znodefs::{SessionId, Stat, Zxid};
 
 use super::holder::{Finding, Holder};
 use super::table::{LockKey, Range};
+use crate::caller::locks::Job;
 use crate::caller::processes::ProcessId;
 use crate::kernel::HandleNo;
 use crate::tree::Shape;
@@ -82,6 +83,9 @@ pub(crate) struct LockZnode {
     pub czxid: Option<Zxid>,
     /// The process of `@pid=N`.
     pub process: Option<ProcessId>,
+    /// In a lock area, the group of that process. The lock passes to the jobs that it leaves behind.
+    #[serde(default)]
+    pub job: Option<Job>,
     pub is_directory: bool,
     /// `None` after a restart, since fence files lack this field.
     pub is_link: Option<bool>,
@@ -280,10 +284,18 @@ impl Registry {
     }
 
     /// Binds a lock znode to a process, as if it had been created with `@pid=N`.
-    pub(crate) fn bind(&mut self, id: LockId, process: ProcessId, holder: Holder, now: Duration) {
+    pub(crate) fn bind(
+        &mut self,
+        id: LockId,
+        process: ProcessId,
+        job: Option<Job>,
+        holder: Holder,
+        now: Duration,
+    ) {
         let Some(lock) = self.locks.get_mut(&id) else { return };
         let LockKind::Znode(znode) = &mut lock.kind else { return };
         znode.process = Some(process);
+        znode.job = job;
         lock.holder = holder;
         lock.since = now;
         self.generation += 1;
@@ -602,6 +614,7 @@ mod tests {
 
     fn take(registry: &mut Registry, path: &str, is_fenced: bool) -> LockId {
         let kind = LockKind::Znode(LockZnode {
+            job: None,
             requested: path.into(),
             czxid: None,
             process: None,

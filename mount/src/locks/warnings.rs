@@ -16,8 +16,6 @@ pub(crate) enum Topic {
     MisspelledSuffix,
     LockedDirectory,
     RenamedFile,
-    /// A background job that runs on after the process whose PID is in the lock has exited.
-    Orphan,
     /// A bind mount of a file that was removed or replaced.
     BoundFile,
 }

@@ -21,6 +21,7 @@ use crate::locks::Locks;
 use crate::locks::ephemerals::Ephemeral;
 use crate::locks::holder::Holder;
 use crate::locks::queues::UNKNOWN_HOLDER;
+use crate::locks::registry::Registry;
 use crate::locks::registry::{Lock, LockId, LockKind, LockZnode};
 use crate::naming::suffix::Suffix;
 
@@ -117,6 +118,7 @@ pub(super) async fn register(
     };
 
     let kind = LockKind::Znode(LockZnode {
+        job: None,
         requested: new.requested,
         czxid: Some(new.stat.czxid),
         process,
@@ -196,10 +198,14 @@ pub(super) fn end_with(fs: &Filesystem, id: LockId, ended: Waiting<()>) {
     let locks = fs.locks.clone();
     let committer = fs.committer.clone();
     tokio::spawn(async move {
-        tokio::select! {
-            biased;
-            _ = &mut dropped => return,
-            () = ended => {}
+        let mut awaited = Some(ended);
+        while let Some(ended) = awaited {
+            tokio::select! {
+                biased;
+                _ = &mut dropped => return,
+                () = ended => {}
+            }
+            awaited = pass_to_orphan(&locks, id).await;
         }
         // Not a branch of the `select!`, since commits are not cancel safe.
         committer.wait_for_commits_under(id).await;
@@ -207,6 +213,31 @@ pub(super) fn end_with(fs: &Filesystem, id: LockId, ended: Waiting<()>) {
             expire(&locks, &committer, id).await;
         }
     });
+}
+
+/// Binds the lock of a script that has exited to a background job of that script, as after
+/// `(work; rm -r lock) &`. Returns a future for the exit of that job.
+async fn pass_to_orphan(locks: &Locks, id: LockId) -> Option<Waiting<()>> {
+    let bound = |registry: &Registry| {
+        let znode = registry.get(id).filter(|lock| !lock.is_lost())?.znode()?;
+        znode.process.zip(znode.job)
+    };
+    let (exited, job) = bound(&locks.registry())?;
+    let found = inspect(&locks.processes, move |processes| {
+        let orphan = processes.find_orphan(job)?;
+        match processes.watch(orphan) {
+            Ok(ended) => Some((orphan, ended)),
+            // It has exited meanwhile, and may have left a job of its own.
+            Err(Errno::ESRCH) => Some((orphan, Box::pin(async {}) as Waiting<()>)),
+            Err(_) => None,
+        }
+    });
+    let (orphan, ended) = found.await?;
+    let mut registry = locks.registry();
+    // A daemon may have written its own PID into the lock meanwhile.
+    bound(&registry).filter(|(process, _)| *process == exited)?;
+    registry.bind(id, orphan, Some(job), Holder::Nearest(vec![orphan]), locks.processes.now());
+    Some(ended)
 }
 
 /// Ends a lock whose process has exited, and deletes its znode.

@@ -4,13 +4,11 @@
 use super::possible_lock;
 use crate::cache::Inode;
 use crate::caller::Caller;
-use crate::caller::locks::Job;
 use crate::caller::processes::{ProcessId, Processes, inspect};
 use crate::files::FileHandle;
-use crate::kernel::{RawPid, ThreadId, Waiting};
+use crate::kernel::{RawPid, ThreadId};
 use crate::locks::holder::Holder;
-use crate::locks::registry::{Lock, LockId};
-use crate::locks::warnings::Topic;
+use crate::locks::registry::Lock;
 use crate::metadata::Metadata;
 use crate::ops::{Filesystem, lock_znode};
 
@@ -161,37 +159,10 @@ pub(crate) async fn note_value(fs: &Filesystem, thread: ThreadId, file: &Inode, 
         return fs.locks.registry().unbind(fence.id);
     };
 
-    let ended = warning_of_orphans(fs, fence.id, process, ended).await;
-    fs.locks.registry().bind(fence.id, process, holder, processes.now());
+    let job = inspect(processes, move |processes| processes.job_of(process)).await;
+    fs.locks.registry().bind(fence.id, process, job, holder, processes.now());
     lock_znode::end_with(fs, fence.id, ended);
     fs.committer.fence_truncations(thread, &fence).await;
-}
-
-/// Wraps `ended`, the exit of a lock's process, to warn if a background job runs on without the
-/// lock, as after `(work; rm -r lock) &`.
-async fn warning_of_orphans(
-    fs: &Filesystem,
-    id: LockId,
-    process: ProcessId,
-    ended: Waiting<()>,
-) -> Waiting<()> {
-    let Some(job) = Caller::of_process(process.pid).inspect(Job::of).await else { return ended };
-    let locks = fs.locks.clone();
-    Box::pin(async move {
-        ended.await;
-        let Some(path) = locks.registry().get(id).map(|lock| lock.path.clone()) else { return };
-        tokio::task::spawn_blocking(move || {
-            if let Some(orphan) = job.find_orphan()
-                && locks.is_due(Topic::Orphan, &path)
-            {
-                tracing::warn!(
-                    %path, pid = process.pid, running = %orphan,
-                    "a lock has ended with its PID, but that has left a process behind, which runs \
-                     without the lock (wait for it, or write its PID into the lock)"
-                );
-            }
-        });
-    })
 }
 
 /// Unbinds a lock directory from a holder that has removed its PID file, so that the directory

@@ -138,6 +138,7 @@ impl LockKind {
             }
             LockKind::Znode { requested, czxid, process, is_directory, excludes } => {
                 registry::LockKind::Znode(registry::LockZnode {
+                    job: None,
                     requested,
                     czxid: czxid.map(znodefs::Zxid),
                     process: process.map(Process::load),
