@@ -6,6 +6,7 @@ use znodefs::file_view::permission::is_masked;
 use znodefs::own_access::grants;
 use znodefs::subtree::has_role;
 use znodefs::wire::response::ClientInfo;
+use znodefs::wire::role::{self, rule};
 use znodefs::{Acl, ErrorCode, Permissions, path};
 
 use super::ancestry;
@@ -45,8 +46,11 @@ async fn inherited(client: &Client, directory: &[Acl]) -> Vec<Acl> {
     if is_public(directory) {
         return Acl::open();
     }
+    // ZooKeeper keeps the roles and groups of an exported tree, but refuses them in a new ACL.
+    let is_known =
+        |scheme: &str| !["world", role::SCHEME, rule::SCHEME, rule::GROUP_SCHEME].contains(&scheme);
     let is_copied =
-        |entry: &&Acl| entry.permissions.0 != 0 && entry.scheme != "world" && !is_masked(entry);
+        |entry: &&Acl| entry.permissions.0 != 0 && is_known(&entry.scheme) && !is_masked(entry);
     let mut acl: Vec<Acl> = directory.iter().filter(is_copied).cloned().collect();
     let is_proved = |identity: &ClientInfo| identity.scheme != "ip" && identity.scheme != "super";
     let lacks_own = match client.who_am_i().await {
