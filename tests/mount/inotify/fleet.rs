@@ -236,6 +236,8 @@ fn a_mount_that_follows_too_many_directories_gets_every_change() {
         client.create(&format!("/{number}/f"), Some(b"x"));
         watching.wait_for(&format!("CLOSE_WRITE {number}/f"));
     }
+    server.mount(&[]).sh("chmod 600 7/f").ok();
+    watching.wait_for("ATTRIB 7/f");
     here.sh("flock 0/f true").ok();
 }
 

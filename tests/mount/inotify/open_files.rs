@@ -170,3 +170,20 @@ fn a_slow_redirection_stays_one_value_and_is_logged_once() {
     wait_for_value(&there, "f", "one\ntwo\n");
     assert_eq!(warnings(), 1);
 }
+
+#[test]
+fn only_the_last_close_of_a_shell_descriptor_is_reported() {
+    let server = znodefs_tests::Znoded::start();
+    let TwoMounts { here, there, .. } = TwoMounts::on(&server);
+    here.sh("echo old > f").ok();
+    let watching = Inotifywait::of(&there);
+    let script = "exec 3> f; echo a >&3; mkdir first; until [ -e go ]; do sleep 0.1; done
+        echo b >&3; exec 3>&-; mkdir last; exec sleep 1000";
+    let _writer = znodefs_tests::Background::start(&here, script);
+    watching.wait_for("CREATE,ISDIR first");
+    assert_eq!((watching.names_of("CLOSE_WRITE").len(), &*there.sh("cat f").ok()), (0, "a\n"));
+    there.sh("mkdir go").ok();
+    watching.wait_for("CREATE,ISDIR last");
+    assert_eq!(watching.names_of("CLOSE_WRITE"), ["f"]);
+    assert_eq!(there.sh("cat f").ok(), "a\nb\n");
+}

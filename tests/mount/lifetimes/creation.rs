@@ -113,19 +113,20 @@ fn every_suffix_works_with_every_system_call(world: &World) {
 fn open_flags_equal_suffixes_for_exclusive_creations(world: &World) {
     world.sh("mkdir d").ok();
     let path = world.path("d/n");
-    let flags = [("eph", libc::O_NOATIME), ("seq", libc::O_NONBLOCK), ("fd", libc::O_ASYNC)];
+    let flags = [("eph", libc::O_NOATIME), ("seq", libc::O_NONBLOCK), ("async", libc::O_ASYNC)];
     for chosen in 0..8 {
         let chosen: Vec<_> =
             (0..3).filter(|bit| chosen >> bit & 1 != 0).map(|at| flags[at]).collect();
         let has = |word: &str| chosen.iter().any(|(name, _)| *name == word);
         let asked = chosen.iter().fold(0, |all, (_, flag)| all | flag);
         let what = format!("{chosen:?}");
-        let expected = if has("eph") || has("fd") { Kind::Ephemeral } else { Kind::Persistent };
-        // The umask of this process removes bits, so O_NONBLOCK also applies without reading.
+        let is_ephemeral = has("async") && (has("eph") || !has("seq"));
+        let expected = if is_ephemeral { Kind::Ephemeral } else { Kind::Persistent };
+        let length = if has("async") && has("seq") { 11 } else { 1 };
         for access in [libc::O_RDWR, libc::O_WRONLY, libc::O_RDONLY] {
             let file = open(&path, access | libc::O_CREAT | libc::O_EXCL | asked).unwrap();
             let (name, data, made) = take(world, &what);
-            assert_eq!((name.len(), data, made), (if has("seq") { 11 } else { 1 }, true, expected));
+            assert_eq!((name.len(), data, made), (length, true, expected), "{what}");
             drop(file);
         }
         // touch(1) and others use such flags for other reasons.
@@ -133,18 +134,20 @@ fn open_flags_equal_suffixes_for_exclusive_creations(world: &World) {
         assert_eq!(take(world, &what), ("n".into(), true, Kind::Persistent), "{what}");
         drop(file);
     }
-    let file = open(&world.path("d/n@seq"), CREATE | libc::O_NOATIME).unwrap();
+    let file = open(&world.path("d/n@seq"), CREATE | libc::O_ASYNC | libc::O_NOATIME).unwrap();
     let (name, _, made) = take(world, "a suffix and a flag");
     assert_eq!((name.len(), made), (11, Kind::Ephemeral));
     drop(file);
-    let both = open(&world.path("d/n@container"), CREATE | libc::O_NOATIME).unwrap_err();
+    let both =
+        open(&world.path("d/n@container"), CREATE | libc::O_ASYNC | libc::O_NOATIME).unwrap_err();
     assert_eq!(both.raw_os_error(), Some(libc::EINVAL));
     assert_eq!(world.client().children("/d"), [""; 0]);
 }
 
 fn the_sequential_name_can_be_read_in_parts_and_from_duplicates(world: &World) {
     world.sh("mkdir d").ok();
-    for (name, flags) in [("d/n-@seq", CREATE), ("d/n-", CREATE | libc::O_NONBLOCK)] {
+    for (name, flags) in [("d/n-@seq", CREATE), ("d/n-", CREATE | libc::O_ASYNC | libc::O_NONBLOCK)]
+    {
         let mut file = open(&world.path(name), flags).unwrap();
         let mut duplicate = file.try_clone().unwrap();
         let mut part = [0; 5];

@@ -5,6 +5,7 @@ mod creation;
 mod endings;
 mod failed_calls;
 mod holders;
+mod kept;
 mod late;
 mod marks;
 mod names;
@@ -107,7 +108,7 @@ flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_ASYNC
 f = os.open('f', flags); s = os.open('s-', flags | os.O_NONBLOCK)
 print(os.read(s, 100).decode(), end='')
 print(sorted(os.listdir('.')))
-os.close(f); os.close(s)
+os.close(f); os.close(s); os.unlink('s-0000000001')
 while len(os.listdir('.')) > 1: pass";
     let ran = world
         .mount

@@ -11,6 +11,7 @@ mod libraries;
 mod loss;
 mod mistakes;
 mod mkdir_race;
+mod one_holder;
 mod processes;
 mod protected;
 mod waiting;

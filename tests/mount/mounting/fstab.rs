@@ -142,3 +142,19 @@ for _ in range(2): subprocess.run(["umount", place], check=True)
     let said = with_helpers(&place, &server.address(), script).ok();
     assert_eq!(said, "['zookeeper']\n");
 }
+
+#[test]
+fn what_mount_starts_is_sealed_unless_noseal_is_given() {
+    if !Feature::ImmutableFiles.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let place = Place::new();
+    let script =
+        "mount -t znodefs -o noseal $SOURCE $MNT; umount $MNT; mkdir $MNT/lock; rmdir $MNT/lock
+        mount -t znodefs $SOURCE $MNT; umount $MNT; echo stopped; mkdir $MNT/lock";
+    let ran = with_helpers(&place, &server.address(), script);
+    assert!(ran.output().contains("stopped"), "{}", ran.output());
+    ran.fails("Operation not permitted");
+    wait_until_ended("znode-mount", &place.mountpoint);
+}

@@ -9,6 +9,7 @@ mod directories;
 mod documented;
 mod local;
 mod names;
+mod nothing_silent;
 mod outages;
 mod programs;
 mod reference;

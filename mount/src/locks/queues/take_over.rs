@@ -100,7 +100,7 @@ impl Queues {
     pub(crate) async fn end_call(&self, id: RequestId) {
         let unused = self.shared.take_over.inherited.lock().remove(&id);
         if let Some(unused) = unused {
-            self.release(unused).await;
+            self.release([unused]).await;
         }
     }
 
@@ -172,7 +172,7 @@ impl Queues {
         owned.retain(|znode| path::parent(znode).and_then(path::parent) == Some(&queues));
         for contender in owned {
             if let Some(mode) = Contender::parse(path::name(&contender)).map(|parsed| parsed.mode) {
-                self.release(LockTicket { contender, mode, session }).await;
+                self.release([LockTicket { contender, mode, session }]).await;
             }
         }
         Ok(())

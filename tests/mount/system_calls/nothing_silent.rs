@@ -1,0 +1,134 @@
+//! Ordinary commands whose result must be right or an error, each beside a harmless twin.
+
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use znodefs_tests::{Background, Directory, Mount, Server, WireClient, Znoded, binary, wait_until};
+
+const LIMIT: Duration = Duration::from_secs(30);
+
+fn znode(server: &Znoded) -> String {
+    format!("{} -s {}", binary("znode").display(), server.address())
+}
+
+fn value(server: &Znoded, path: &str) -> String {
+    let data = WireClient::connect(&server.address()).data(path);
+    String::from_utf8(data.unwrap_or_default().to_vec()).unwrap()
+}
+
+#[test]
+fn a_write_over_a_hard_quota_fails_and_keeps_the_value() {
+    let server = Znoded::configured("enforceQuota=true", "");
+    let (mount, znode) = (server.mount(&[]), znode(&server));
+    mount.sh(&format!("mkdir q; echo 12345 > q/f; {znode} quota set /q --hard-bytes 8")).ok();
+    for write in
+        ["echo 123456789 > q/f", "echo 123 >> q/f", "echo 123 > q/new", "truncate -s 9 q/f"]
+    {
+        mount.sh(write).fails("Disk quota exceeded");
+    }
+    assert_eq!(value(&server, "/q/f"), "12345\n");
+
+    // Room that is made after the open counts, and a value that does not grow always fits.
+    let raise = format!("{znode} quota set /q --hard-bytes 12");
+    mount.sh(&format!("{{ {raise} >&2; echo 123456789; }} > q/f")).ok();
+    assert_eq!(value(&server, "/q/f"), "123456789\n");
+    mount
+        .sh(&format!("{znode} quota set /q --hard-bytes 1; echo abcdefghi > q/f; echo abc > q/f"))
+        .ok();
+    assert_eq!(value(&server, "/q/f"), "abc\n");
+}
+
+#[test]
+fn a_write_to_a_full_tree_fails_but_a_lock_gets_its_pid() {
+    let server = Znoded::configured("maxTreeBytes=100000", "");
+    let mount = server.mount(&[]);
+    mount.sh("echo old > f; head -c 90000 /dev/zero > big").ok();
+    mount.sh("printf %020000d 0 > f").fails("Disk quota exceeded");
+    assert_eq!(value(&server, "/f"), "old\n");
+    mount
+        .sh("for n in $(seq 200); do mkdir $n || break; done; mkdir last")
+        .fails("Disk quota exceeded");
+    mount.sh("echo new > f; printf %04000d 0 > lock@eph").ok();
+    assert_eq!((value(&server, "/f"), value(&server, "/lock").len()), ("new\n".into(), 4000));
+}
+
+#[test]
+fn an_append_does_not_complete_a_file_that_has_lost_its_start() {
+    let server = Znoded::start();
+    let mount = server.mount(&[]);
+    mount.sh("echo old > config; ! head -c 2000000 /dev/zero > t").ok();
+    mount.sh("echo footer >> t; mv t config").fails("Input/output error");
+    assert_eq!(value(&server, "/config"), "old\n");
+    mount.sh("echo body > t; echo footer >> t; mv t config").ok();
+    assert_eq!(value(&server, "/config"), "body\nfooter\n");
+}
+
+#[test]
+fn a_copied_name_with_a_suffix_is_refused() {
+    let server = Znoded::start();
+    let (mount, disk) = (server.mount(&[]), Directory::new());
+    let disk = disk.display();
+    mount
+        .sh(&format!("cd {disk}; mkdir -p t/root@container; echo x | tee t/backup@fd t/a@b.c"))
+        .ok();
+    let tar = format!("tar -C {disk}/t -c . | tar -x -C");
+    for (copy, to) in
+        [(format!("cp -r {disk}/t/."), "tree"), (format!("cp -r {disk}/t/*"), "glob"), (tar, "tar")]
+    {
+        let said = mount.sh(&format!("mkdir {to}; {copy} {to}")).fails("Invalid argument");
+        assert!(said.contains("backup@fd") && said.contains("root@container"), "{said}");
+        assert_eq!(mount.sh(&format!("ls {to}")).ok(), "a@b.c\n");
+    }
+    mount.sh(&format!("cp {disk}/t/a@b.c x@eph; mv tar/a@b.c job-@seq; ls job-0*")).ok();
+    assert_ne!(WireClient::connect(&server.address()).stat("/x").unwrap().ephemeral_owner.0, 0);
+}
+
+#[test]
+fn a_stop_stores_unfinished_output_only_in_an_empty_file() {
+    let server = Znoded::start();
+    let mut mount = server.mount(&[]);
+    mount.sh("mkdir q; touch empty; echo old > config").ok();
+    let jobs = ["log", "empty", "config", "q/job-@seq"].map(|file| {
+        Background::start(&mount, &format!("{{ echo half; echo ready >&2; sleep 1000; }} > {file}"))
+    });
+    for job in &jobs {
+        job.wait_for("ready");
+    }
+    mount.process().signal(Signal::SIGTERM);
+    mount.process().wait(LIMIT).expect("the end of the mount");
+    let values =
+        ["/log", "/empty", "/config", "/q/job-0000000000"].map(|path| value(&server, path));
+    assert_eq!(values, ["half\n", "half\n", "old\n", ""]);
+}
+
+#[test]
+fn a_file_that_loses_its_last_child_is_a_file_again_on_every_mount() {
+    let server = Znoded::start();
+    let (here, there) = (server.mount(&[]), server.mount(&[]));
+    let shows = |mount: &Mount, script: &str| {
+        wait_until(script, LIMIT, || mount.sh(script).code == 0);
+    };
+    here.sh("echo v > f; mkdir f@dir/child").ok();
+    shows(&here, "test -d f/child");
+    shows(&there, "test -d f/child");
+    here.sh("rmdir f/child").ok();
+    shows(&here, "grep -x v f");
+    shows(&there, "grep -x v f");
+
+    // Directories with data can still be copied and removed, in any order of their entries.
+    here.sh("mkdir d; echo v > d/@data; mkdir d/a; cp -r d e; rm -r d; cat e/@data").ok();
+    here.sh("exec 3< e; rmdir e/a; rm e/@data; rmdir e").ok();
+}
+
+#[test]
+fn a_name_that_is_too_long_for_a_file_is_listed_and_fails_a_copy() {
+    let server = Znoded::start();
+    let mut client = WireClient::connect(&server.address());
+    client.create("/d", None);
+    for length in [255, 300, 5000] {
+        client.create(&format!("/d/{}", "n".repeat(length)), Some(b"v"));
+    }
+    let mount = server.mount(&[]);
+    assert_eq!(mount.sh("for n in d/*; do echo ${#n}; done | xargs").ok(), "257 302 1026\n");
+    mount.sh("tar -c d | wc -c; exit $PIPESTATUS").fails("File name too long");
+}
