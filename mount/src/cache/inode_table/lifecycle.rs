@@ -68,6 +68,7 @@ impl Lifecycle {
         matches!(self.state, State::Gone { is_superseded: true, .. })
     }
 
+    #[cfg(any(test, feature = "harness"))]
     pub(super) fn is_displaced(&self) -> bool {
         matches!(self.state, State::Gone { is_displaced: true, .. })
     }
