@@ -124,9 +124,9 @@ upgrade_all() {
     if [ -e "$LAB/packages/mounts-restart" ]; then restart_as_printed; fi
     takes_over web1 install_package web1 new
     on web1 'touch /srv/app-config/f 2>&1 | grep -q Read-only; test -d /srv/app-config/held'
-    takes_over web1 join web1 --mount /mnt/zk -o hard,metrics=0.0.0.0:7001
+    takes_over web1 join web1 --mount /mnt/zk -o metrics=0.0.0.0:7001
     install_package web2 new
-    join web2 --mount /mnt/zk -o hard,metrics=0.0.0.0:7001
+    join web2 --mount /mnt/zk -o metrics=0.0.0.0:7001
     install_services web2
     all_work
 }

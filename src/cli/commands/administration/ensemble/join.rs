@@ -46,7 +46,7 @@ pub struct JoinCommand {
     /// Mount the tree there for all users, now and at every boot
     #[arg(long, value_name = "DIR", value_parser = parse_mountpoint)]
     mount: Option<String>,
-    /// Options of that mount, such as hard or ro,stale=1h; they replace its earlier ones
+    /// Options of that mount, such as soft or ro,stale=1h; they replace its earlier ones
     #[arg(short = 'o', long = "options", value_name = "OPTS", requires = "mount", value_parser = parse_options)]
     mount_options: Vec<String>,
     /// Start the replica from this backup, after all replicas have lost their data; - reads it from
@@ -80,7 +80,7 @@ fn parse_options(text: &str) -> Result<String, &'static str> {
             .all(|character| character.is_alphanumeric() || "/-_.:,@+=[]".contains(character));
     is_plain
         .then(|| text.into())
-        .ok_or("expected mount options without spaces or quotes, such as hard,stale=1h")
+        .ok_or("expected mount options without spaces or quotes, such as ro,stale=1h")
 }
 
 /// The path becomes part of lines in `zoo.cfg`.
