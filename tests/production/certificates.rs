@@ -66,7 +66,7 @@ fn access_ends_with_the_certificate_and_a_renewal_in_time_costs_no_lock() {
     let holder = Background::in_shell(&renewed.shell(), script);
     holder.wait_for("held");
     renew(&production, "web2", "20s");
-    let mut expired = production.host("web2").mount(&["-o", "stale=1h,session_timeout=4"]);
+    let mut expired = production.host("web2").mount(&["-o", "soft,stale=1h,session_timeout=4"]);
     expired.sh("cat lock").ok();
     wait_for_report(&mut expired, "as expired");
     renewed.sh("touch ~/go").ok();
@@ -78,7 +78,7 @@ fn access_ends_with_the_certificate_and_a_renewal_in_time_costs_no_lock() {
 fn a_revoked_mount_serves_nothing_from_memory_even_after_the_servers_stop() {
     let mut production = Production::start();
     production.host("web1").sh("znode create /key s3cret").ok();
-    let mut mount = production.host("web2").mount(&["-o", "stale=1h,session_timeout=4"]);
+    let mut mount = production.host("web2").mount(&["-o", "soft,stale=1h,session_timeout=4"]);
     mount.sh("cat key").ok();
     production.host("admin").sh("znode ensemble revoke prod web2").ok();
     wait_for_report(&mut mount, "revoked");

@@ -28,7 +28,7 @@ const DRAWN: &[(&str, u8, &[Check])] = &[
 
 #[rustfmt::skip]
 const EXCUSED: &[(&str, &[Check], &str)] = &[
-    ("rw soft noearly noseal", BOTH, "the default, which a mount has unless it draws the opposite"),
+    ("rw soft noearly noseal", BOTH, "a mount has it unless it draws the opposite"),
     ("ro", BOTH, "every host changes the tree"),
     ("stale cache_names", &[Simulator], "the seed chooses it for all mounts of a run"),
     ("cache_time", BOTH, "sweeps are steps of a run"),

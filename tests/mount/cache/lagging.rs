@@ -399,7 +399,7 @@ fn fresh_calls_use_the_caches_and_share_their_syncs() {
 fn fresh_reads_fail_without_a_quorum() {
     let server = Znoded::start();
     let link = Proxy::of(&server.address());
-    let mount = Mount::of(link.address(), &["-o", "fresh,timeout=2"]);
+    let mount = Mount::of(link.address(), &["-o", "soft,fresh,timeout=2"]);
     mount.sh("echo value > f; cat f; stat f").ok();
     link.fall_silent();
     let error = fs::metadata(mount.join("f")).unwrap_err();

@@ -51,7 +51,7 @@ fn changes_during_an_outage_are_visible_afterwards() {
 fn accesses_fail_after_the_session_timeout() {
     let server = Znoded::start();
     let proxy = Proxy::of(&server.address());
-    let here = Mount::of(proxy.address(), &["-o", "timeout=2"]);
+    let here = Mount::of(proxy.address(), &["-o", "soft,timeout=2"]);
     here.sh("mkdir d; echo kept > d/f; ls d; cat d/f; ! test -e d/absent").ok();
     proxy.cut();
     wait_for_state(&here, "suspended");

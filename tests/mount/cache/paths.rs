@@ -138,7 +138,7 @@ fn a_read_that_fails_in_an_outage_detaches_nothing() {
         until [ $(< $top/@status/state) = connected ]; do sleep 0.1; done
         grep kept $top/d/sub/f"#;
     let server = Znoded::start();
-    for options in ["fresh,timeout=4", "fresh,timeout=4,allow_other"] {
+    for options in ["soft,fresh,timeout=4", "soft,fresh,timeout=4,allow_other"] {
         let proxy = Proxy::of(&server.address());
         let mount = Mount::of(proxy.address(), &["-o", options]);
         let mut shell = Background::start(&mount, script);

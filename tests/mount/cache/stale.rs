@@ -53,7 +53,7 @@ fn now() -> u64 {
 #[test]
 fn what_was_read_stays_readable_while_a_lone_server_is_down() {
     let mut server = Znoded::start();
-    let here = Mount::of(&server.address(), &["-o", "stale=1h,timeout=4"]);
+    let here = Mount::of(&server.address(), &["-o", "soft,stale=1h,timeout=4"]);
     Mount::of(&server.address(), &[]).sh(CREATE).ok();
     wait_until_refreshed(&here);
     let read = here.sh(READ).ok();
@@ -108,7 +108,7 @@ fn cut(proxy: &Proxy, mount: &Mount) {
 }
 
 fn follow_changes(server: &dyn Server) {
-    let (here, there, proxy) = behind_proxy(server, "stale=1h,timeout=40");
+    let (here, there, proxy) = behind_proxy(server, "soft,stale=1h,timeout=40");
     here.sh(READ).ok();
     let directory = Directory::new();
     let mut command = Command::new("inotifywait");
@@ -154,7 +154,7 @@ fn the_last_known_state_follows_changes_and_differences_become_events_on_zookeep
 fn a_directory_whose_files_were_all_read_stays_complete() {
     const READ_ALL: &str = "grep --recursive '' rules empty | sort";
     let server = Znoded::start();
-    let (here, there, proxy) = behind_proxy(&server, "stale=1h,timeout=4");
+    let (here, there, proxy) = behind_proxy(&server, "soft,stale=1h,timeout=4");
     there.sh("mkdir rules empty part; for f in {rules,part}/{a,b}; do echo 1 > $f; done").ok();
     wait_until_refreshed(&here);
     here.sh(&format!("{READ_ALL}; ls part; cat part/a")).ok();
@@ -176,7 +176,7 @@ fn a_directory_stays_complete_in_take_overs_with_the_last_release() {
     let Some(release) = LastRelease::for_take_over() else { return };
     let server = Znoded::start();
     let (there, proxy) = (server.mount(&[]), Proxy::of(&server.address()));
-    let arguments = ["-o", "stale=1h,timeout=4", proxy.address()];
+    let arguments = ["-o", "soft,stale=1h,timeout=4", proxy.address()];
     there.sh("mkdir rules; echo 0 > rules/0").ok();
     let mut here = release.mount(proxy.address(), &arguments[..2]);
     wait_until_refreshed(&here);
@@ -195,7 +195,7 @@ fn a_directory_stays_complete_in_take_overs_with_the_last_release() {
 #[test]
 fn large_new_files_share_the_rate_limit_of_their_directory() {
     let server = Znoded::start();
-    let (here, there, _proxy) = behind_proxy(&server, "stale=1h");
+    let (here, there, _proxy) = behind_proxy(&server, "soft,stale=1h");
     wait_until_refreshed(&here);
     here.sh("ls app/empty").ok();
     there.sh("for n in $(seq 10); do head --bytes=500000 /dev/zero > app/empty/$n; done").ok();
@@ -207,7 +207,7 @@ fn large_new_files_share_the_rate_limit_of_their_directory() {
 #[test]
 fn large_new_files_share_that_limit_also_in_new_subdirectories() {
     let server = Znoded::start();
-    let (here, _there, _proxy) = behind_proxy(&server, "stale=1h");
+    let (here, _there, _proxy) = behind_proxy(&server, "soft,stale=1h");
     wait_until_refreshed(&here);
     here.sh("ls app/empty").ok();
     let (mut client, began) = (WireClient::connect(&server.address()), now());
@@ -223,7 +223,7 @@ fn large_new_files_share_that_limit_also_in_new_subdirectories() {
 #[test]
 fn a_replaced_directory_of_small_files_is_fetched_at_once() {
     let server = Znoded::start();
-    let (here, there, proxy) = behind_proxy(&server, "stale=1h,timeout=4");
+    let (here, there, proxy) = behind_proxy(&server, "soft,stale=1h,timeout=4");
     let deploy = |length: usize| {
         let fill = format!("head --bytes={length} /dev/zero | tee $(seq 120) > /dev/null");
         there.sh(&format!("rm -rf conf; mkdir conf; cd conf; {fill}")).ok();
@@ -239,7 +239,7 @@ fn a_replaced_directory_of_small_files_is_fetched_at_once() {
 #[test]
 fn a_tiny_new_file_does_not_wait_for_a_bulk_copy() {
     let server = Znoded::start();
-    let (here, there, proxy) = behind_proxy(&server, "stale=1h,timeout=4");
+    let (here, there, proxy) = behind_proxy(&server, "soft,stale=1h,timeout=4");
     wait_until_refreshed(&here);
     here.sh("ls app/empty").ok();
     there.sh("cd app/empty; head --bytes=17000 /dev/zero | tee $(seq 200) > /dev/null").ok();
@@ -252,7 +252,7 @@ fn a_tiny_new_file_does_not_wait_for_a_bulk_copy() {
 #[test]
 fn busy_files_do_not_starve_a_new_one_on_a_distant_link() {
     let server = Znoded::start();
-    let (here, _there, proxy) = behind_proxy(&server, "stale=1h");
+    let (here, _there, proxy) = behind_proxy(&server, "soft,stale=1h");
     wait_until_refreshed(&here);
     here.sh("ls app/empty").ok();
     let mut client = WireClient::connect(&server.address());
@@ -275,7 +275,7 @@ fn busy_files_do_not_starve_a_new_one_on_a_distant_link() {
 #[test]
 fn unread_files_displace_nothing_that_was_read() {
     let server = Znoded::start();
-    let (here, there, proxy) = behind_proxy(&server, "stale=1h,timeout=4,cache_size=100K");
+    let (here, there, proxy) = behind_proxy(&server, "soft,stale=1h,timeout=4,cache_size=100K");
     there.sh("mkdir reports rules").ok();
     wait_until_refreshed(&here);
     here.sh("cat app/config; ls rules reports").ok();
@@ -292,7 +292,7 @@ fn unread_files_displace_nothing_that_was_read() {
 #[test]
 fn a_session_and_its_locks_outlast_an_outage_without_a_read_only_server() {
     let mut ensemble = Ensemble::start(3, 0);
-    let here = Mount::of(&ensemble.address(1), &["-o", "stale=1h,timeout=6"]);
+    let here = Mount::of(&ensemble.address(1), &["-o", "soft,stale=1h,timeout=6"]);
     here.sh("mkdir lock@eph").ok();
     let session = status(&here, "session");
     ensemble.kill_at_once(&[2, 3]);
@@ -317,7 +317,7 @@ const OF_HOLDERS: [&str; 5] =
 #[test]
 fn ephemeral_znodes_are_not_answered() {
     let server = Znoded::start();
-    let (here, there, proxy) = behind_proxy(&server, "stale=1h,timeout=4");
+    let (here, there, proxy) = behind_proxy(&server, "soft,stale=1h,timeout=4");
     there.sh(HOLD).ok();
     wait_until_refreshed(&here);
     here.sh(&format!("{}; cat services/plain", OF_HOLDERS.join("; "))).ok();
@@ -331,7 +331,7 @@ fn ephemeral_znodes_are_not_answered() {
 #[test]
 fn reads_fail_after_the_duration() {
     let server = Znoded::start();
-    let (here, _there, proxy) = behind_proxy(&server, "stale=1s,timeout=4");
+    let (here, _there, proxy) = behind_proxy(&server, "soft,stale=1s,timeout=4");
     here.sh(READ).ok();
     cut(&proxy, &here);
     // Neither the kernel nor the mount may cache an answer from before the end.
@@ -344,7 +344,7 @@ fn reads_fail_after_the_duration() {
 #[test]
 fn the_memory_is_bounded() {
     let server = Znoded::start();
-    let (here, there, proxy) = behind_proxy(&server, "stale=1h,timeout=4,cache_size=100K");
+    let (here, there, proxy) = behind_proxy(&server, "soft,stale=1h,timeout=4,cache_size=100K");
     there.sh("for n in $(seq 20); do head --bytes=20000 /dev/zero > $n; done").ok();
     wait_until_refreshed(&here);
     here.sh("cat $(seq 20) > /dev/null").ok();
@@ -357,7 +357,7 @@ fn the_memory_is_bounded() {
 /// Mounts the first member of an ensemble, reads, and kills the other members.
 fn lose_quorum(settings: &str) -> (Mount, String, Ensemble) {
     let mut ensemble = Ensemble::start_with(3, 0, settings);
-    let here = Mount::of(&ensemble.address(1), &["-o", "stale=1h,timeout=4"]);
+    let here = Mount::of(&ensemble.address(1), &["-o", "soft,stale=1h,timeout=4"]);
     here.sh(CREATE).ok();
     let mut holder = WireClient::connect(&ensemble.address(1));
     holder.create_with("/alive", Some(b"x"), CreateMode::Ephemeral).unwrap();
@@ -400,9 +400,9 @@ fn a_read_only_server_answers_all_reads_but_those_of_ephemeral_znodes_and_locks(
         here.sh(refused).fails(TIMED_OUT);
     }
 
-    let late = Mount::of(&ensemble.address(1), &["-o", "stale=1h"]);
+    let late = Mount::of(&ensemble.address(1), &["-o", "soft,stale=1h"]);
     assert_eq!(late.sh(READ).ok(), read);
-    let brief = Mount::of(&ensemble.address(1), &["-o", "stale=1s"]);
+    let brief = Mount::of(&ensemble.address(1), &["-o", "soft,stale=1s"]);
     let _ = fs::read(brief.join("unread"));
     wait_for_status(&brief, "stale", "source none");
     brief.sh("cat unread").fails(TIMED_OUT);
@@ -415,7 +415,7 @@ fn the_option_requires_persistent_watches() {
     let (server, directory) = (Znoded::start(), Directory::new());
     let (proxy, mountpoint) = (Proxy::of_older(&server.address()), directory.subdirectory("mnt"));
     let mut command = Command::new(binary("znode-mount"));
-    command.args(["-f", "-o", "stale=1h", proxy.address()]).arg(&mountpoint);
+    command.args(["-f", "-o", "soft,stale=1h", proxy.address()]).arg(&mountpoint);
     Shell::new(&mountpoint)
         .run(&mut command)
         .fails("stale requires servers with persistent watches");

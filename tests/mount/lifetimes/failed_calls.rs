@@ -93,7 +93,7 @@ fn time_out(
     severance: Severance,
 ) -> Vec<(Background, Host)> {
     let start = |(number, (prepare, script)): (usize, &(&str, &str))| {
-        let host = Host::new(server, number, "timeout=4s", prepare);
+        let host = Host::new(server, number, "soft,timeout=4s", prepare);
         host.proxy.sever(severance);
         let script = host.start(script);
         (script, host)
@@ -297,7 +297,7 @@ fn with_hard_the_loser_of_a_race_gets_its_result_after_a_long_outage() {
 /// Takes a lock, and runs the rest of the script in a long outage.
 fn fail_later(server: &dyn Server, cases: &[(&str, &str, &str)]) -> Vec<(Background, Host)> {
     let start = |(number, (prepare, take, later)): (usize, &(&str, &str, &str))| {
-        let host = Host::new(server, number, "timeout=4s", prepare);
+        let host = Host::new(server, number, "soft,timeout=4s", prepare);
         let wait = "until grep -q suspended ../@status/state; do sleep 0.1; done";
         let script = host.start(&format!("{take}; echo held; {wait}; {later}"));
         script.wait_for("held");

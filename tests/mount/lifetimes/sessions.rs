@@ -71,7 +71,7 @@ fn a_lost_lock_that_is_given_back_is_no_problem() {
     let server = Znoded::start();
     let link = Proxy::of(&server.address());
     let mut world = World::of(&server, &[]);
-    world.mount = Mount::of(link.address(), &["-o", "session_timeout=4"]);
+    world.mount = Mount::of(link.address(), &["-o", "soft,session_timeout=4"]);
     let script = "mkdir d; cd d; mkdir n-@eph,seq {a,b,c,early,taken,kept}@eph e@eph,container
         echo ip > web1@eph; set -C; : > f@eph
         trap 'rmdir early; echo tried' USR1

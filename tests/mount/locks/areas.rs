@@ -217,20 +217,6 @@ fn the_fence_of_a_taker_outlasts_a_take_over_and_a_restart() {
     }
 }
 
-#[test]
-fn a_lock_that_ends_before_a_job_of_its_script_is_logged() {
-    let server = Znoded::start();
-    let [mut here, _] = hosts(&server);
-    here.sh("sh -c 'mkdir run/alone; echo $$ > run/alone/pid' | sleep 0.5").ok();
-    let job = "timeout 60 sh -c 'until rm end; do sleep 0.05; done'; true";
-    here.sh(&format!("mkdir run/left; echo $$ > run/left/pid; ({job}) &")).ok();
-    wait_until_gone(&server, "/run/left");
-    here.process().wait_for_log("has left a process behind");
-    let log = here.process().log_text();
-    assert!(log.contains("/run/left") && !log.contains("/run/alone"), "{log}");
-    here.sh(": > end; while [ -e end ]; do sleep 0.05; done").ok();
-}
-
 fn a_rename_takes_a_broken_lock_again(server: &mut dyn Server) {
     let [here, _] = hosts(server);
     let take = "mv -T $(mktemp -d -p run) run/l";

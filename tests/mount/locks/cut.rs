@@ -26,7 +26,7 @@ fn on_each_server(session_timeout: &str, test: fn(&Cut)) {
     for start in servers {
         let server = start();
         let proxy = Proxy::of(&server.address());
-        let option = format!("session_timeout={session_timeout}");
+        let option = format!("soft,session_timeout={session_timeout}");
         let here = Mount::of(proxy.address(), &["-o", &option]);
         let there = Mount::of(&server.address(), &[]);
         there.sh("echo first > f; echo first > g; echo first > held-there").ok();

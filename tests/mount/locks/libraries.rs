@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use znodefs_tests::binaries::python;
-use znodefs_tests::{Server, World, on_every_server, wait_until};
+use znodefs_tests::{Server, World, on_every_server};
 
 const ROUNDS: usize = 10;
 
@@ -96,21 +96,17 @@ fn create(world: &World, flags: [&str; 3]) -> (String, usize) {
     (names, 3 - world.client().children("/d").into_iter().filter(is_persistent).count())
 }
 
-const DOCUMENTED: [&str; 3] = ["RDWR|NONBLOCK", "RDWR|NOATIME", "RDWR|ASYNC"];
+const DOCUMENTED: [&str; 3] =
+    ["RDWR|ASYNC|NONBLOCK", "WRONLY|ASYNC|NOATIME|NOFOLLOW", "RDWR|ASYNC"];
 
-fn incidental_flags_create_ordinary_files_and_others_are_logged(server: &mut dyn Server) {
-    let mut world = World::of(server, &[]);
-    let incidental = ["RDWR|NONBLOCK|NOFOLLOW", "RDWR|NOATIME|NOFOLLOW", "WRONLY|NOATIME|NONBLOCK"];
+fn flags_create_special_files_only_beside_o_async(server: &mut dyn Server) {
+    let world = World::of(server, &[]);
+    let incidental = ["RDWR|NONBLOCK", "RDWR|NOATIME", "WRONLY|NOATIME|NONBLOCK"];
     assert_eq!(create(&world, incidental), ("a b c\n".into(), 0));
     assert_eq!(create(&world, DOCUMENTED), ("a# b c\n".into(), 2));
-    world.sh("dd if=/dev/null of=n conv=excl oflag=nonblock").ok();
-    let mut uses = Vec::new();
-    wait_until("dd is logged", std::time::Duration::from_secs(20), || {
-        let log = world.mount.process().log_text();
-        uses = log.lines().filter(|line| line.contains("noflags")).map(String::from).collect();
-        uses.iter().any(|line| line.contains("program=dd"))
-    });
-    assert!(uses.len() == 2 && uses[0].contains("program=python"), "{uses:#?}");
+    let exclusive = "dd if=/dev/null of=n conv=excl oflag=nonblock";
+    world.sh(exclusive).ok();
+    world.sh(exclusive).fails("File exists");
 }
 
 fn noflags_leaves_only_the_suffixes(server: &mut dyn Server) {
@@ -123,6 +119,6 @@ on_every_server![
     filelock_and_portalocker_keep_an_exact_counter,
     a_soft_file_lock_keeps_an_exact_counter_with_sync,
     a_lock_file_is_never_taken_for_its_deleted_predecessor,
-    incidental_flags_create_ordinary_files_and_others_are_logged,
+    flags_create_special_files_only_beside_o_async,
     noflags_leaves_only_the_suffixes,
 ];

@@ -62,10 +62,11 @@ fn the_rename_of_a_locked_file_is_logged(server: &mut dyn Server) {
     let _holder = hold(&here, take);
     here.sh("rm removed && mv local a && mv d e").ok();
     there.sh("sync -d . && mv remote b").ok();
-    for text in ["lock a separate file", "/local", "/d/below", "/remote"] {
+    for text in ["lock a separate file", "/d/below", "/remote"] {
         here.process().wait_for_log(text);
     }
-    assert!(!here.process().log_text().contains("/removed"));
+    let log = here.process().log_text();
+    assert!(!log.contains("/removed") && !log.contains("/local"), "{log}");
 }
 
 fn znode_names_the_znode_of_a_path_on_a_mount(server: &mut dyn Server) {

@@ -99,7 +99,7 @@ fn operations_wait_during_an_outage() {
 #[test]
 fn operations_time_out_during_a_long_outage() {
     let mut server = Znoded::start();
-    let mut mount = Mount::of(&server.address(), &["-o", "timeout=4"]);
+    let mut mount = Mount::of(&server.address(), &["-o", "soft,timeout=4"]);
     mount.sh("echo one > f").ok();
     assert_eq!(mount.sh("cat @status/state").ok(), "connected\n");
     server.kill();
@@ -117,8 +117,8 @@ fn operations_time_out_during_a_long_outage() {
 #[test]
 fn the_log_explains_a_lost_quorum_and_what_it_does_to_calls() {
     let mut ensemble = znodefs_tests::Ensemble::start(3, 0);
-    let mut soft = Mount::of(&ensemble.address(1), &["-o", "timeout=4"]);
-    let mut hard = Mount::of(&ensemble.address(1), &["-o", "hard"]);
+    let mut soft = Mount::of(&ensemble.address(1), &["-o", "soft,timeout=4"]);
+    let mut hard = Mount::of(&ensemble.address(1), &[]);
     ensemble.kill_at_once(&[2, 3]);
 
     let cause = "server closed the connection (the ensemble may have lost its quorum";

@@ -84,7 +84,7 @@ impl Host {
 
 #[test]
 fn calls_wait_for_the_first_connection_and_later_ones_time_out() {
-    let host = Host::new("early", ":");
+    let host = Host::new("early,soft", ":");
     let root = host.start("exec inotifywait --monitor --event create --format %f .");
     root.wait_for("Watches established.");
     let [listing, pattern] = ["echo [dew]", "cat d/*"].map(|script| host.start(script));
@@ -380,7 +380,7 @@ fn an_unlock_waits_for_a_server() {
 
 #[test]
 fn a_lock_query_times_out_in_an_outage() {
-    let host = Host::new("rw", ":");
+    let host = Host::new("soft", ":");
     let ask = "python3 -c 'import os; os.lockf(9, os.F_TEST, 0)' 2>&1 | grep -o 'timed out'";
     let asker = host.start(&format!("exec 9< d/a; cd /; stand_by; {ask}"));
     asker.wait_for("ready");

@@ -59,11 +59,11 @@ fn mv_copies_a_subtree_too_large_for_one_transaction(world: &World) {
     assert_eq!(world.client().stat("/big"), None);
 }
 
-fn mv_copies_an_ephemeral_znode_of_another_session(world: &World) {
+fn mv_refuses_an_ephemeral_znode_of_another_session(world: &World) {
     let mut client = world.client();
     client.create_with("/theirs", Some(b"x"), CreateMode::Ephemeral).unwrap();
     let rename = std::fs::rename(world.path("theirs"), world.path("ours"));
-    assert_eq!(errno(rename), Some(libc::EXDEV));
+    assert_eq!(errno(rename), Some(libc::EBUSY));
     assert!(client.stat("/theirs").is_some());
 }
 
@@ -87,7 +87,7 @@ on_every_backend![
     a_small_subtree_is_moved_with_its_data,
     a_rename_over_another_file_type_is_rejected,
     mv_copies_a_subtree_too_large_for_one_transaction,
-    mv_copies_an_ephemeral_znode_of_another_session,
+    mv_refuses_an_ephemeral_znode_of_another_session,
     mv_no_clobber_keeps_a_known_target,
     open_files_remain_valid_after_a_rename,
 ];

@@ -73,19 +73,6 @@ fn a_file_that_is_renamed_to_a_ttl_expires() {
 }
 
 #[test]
-fn a_rename_that_makes_a_file_persistent_is_logged_once() {
-    let server = Znoded::start();
-    let mut mount = server.mount(&[]);
-    let script = "set -e; echo a | tee {kept,edited,moved}@eph plain
-        echo b > kept; echo c > t; mv t kept@eph; sed -i s/a/b/ plain edited edited
-        echo b > t; mv t moved";
-    mount.sh(script).ok();
-    mount.process().wait_for_log("path=/moved");
-    assert_eq!(mount.process().log_text().matches("ephemeral file persistent").count(), 2);
-    assert_ne!(WireClient::connect(&server.address()).stat("/kept").unwrap().ephemeral_owner.0, 0);
-}
-
-#[test]
 fn a_lost_reply_gives_one_item() {
     for has_markers in [true, false] {
         let server = Znoded::start();

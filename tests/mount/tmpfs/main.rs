@@ -71,7 +71,8 @@ fn random_calls_have_the_results_of_tmpfs() {
     let shrunk_max = number_in("ZNODEFS_SHRINK").unwrap_or(usize::MAX);
     let (mut fleet, mut failed, mut steps) = (Fleet::start(), Vec::new(), 0);
     for seed in first..first + count {
-        let draw = |host| [vec!["rw"], Check::Tmpfs.draw(seed, host)].concat().join(",");
+        // A drawn `hard` overrides this.
+        let draw = |host| [vec!["soft"], Check::Tmpfs.draw(seed, host)].concat().join(",");
         let options = (0..HOSTS).map(draw).collect::<Vec<_>>().join(" ");
         fleet.configure(options.split(' '));
         let mut generator = Generator::new(seed);

@@ -36,7 +36,7 @@ impl Fleet {
     /// Starts hosts whose mounts have `hard` or not, as the seed decides.
     pub fn start() -> Fleet {
         let mut random = Random::announced();
-        let options: &[&str] = if random.between(0, 2) == 0 { &[] } else { &["-o", "hard"] };
+        let options: &[&str] = if random.between(0, 2) == 0 { &["-o", "soft"] } else { &[] };
         Fleet::new(random, options)
     }
 

@@ -50,8 +50,9 @@ fn a_waiter_wakes_when_the_lock_ends(mounts: &mut TwoMounts) {
 fn a_waiter_on_the_holders_machine_wakes_when_the_lock_is_broken_or_replaced() {
     let server = znodefs_tests::Znoded::start();
     let TwoMounts { here, there, .. } = &TwoMounts::on(&server);
-    for mount in [here, there] {
-        for end in ["rm l", "mv l m; rm m", "touch new; mv new l; rm l"] {
+    // Only the holder's host can rename an ephemeral file.
+    for (mount, rename) in [(here, None), (there, Some("mv l m; rm m"))] {
+        for end in ["rm l", "touch new; mv new l; rm l"].into_iter().chain(rename) {
             println!("{end}");
             let _holder = hold(there, "touch", "l@eph");
             let watcher = watch(there, "l@eph");

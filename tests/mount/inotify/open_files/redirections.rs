@@ -44,7 +44,8 @@ fn a_redirection_is_one_commit_in_each_shell() {
             let script = script.replace("$SH", shell);
             expect_commits(&server, &mount, (shell, &script), 1);
         }
-        expect_commits(&server, &mount, (shell, "exec 3> f; echo a >&3; echo b >&3"), 2);
+        // The third commit reports the last close.
+        expect_commits(&server, &mount, (shell, "exec 3> f; echo a >&3; echo b >&3"), 3);
     }
 }
 

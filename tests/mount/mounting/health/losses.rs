@@ -25,14 +25,14 @@ fn each_refused_or_discarded_write_is_reported_once() {
     let znode = format!("{} --servers {}", binary("znode").display(), server.address());
     let mount = server.mount(&["-o", &format!("metrics=127.0.0.1:{port}")]);
     let mut mount = mount.with_shell(|shell| shell.variable("Z", znode));
-    let harmless = "mkdir q; $Z quota set /q --hard-bytes 4; echo 1 | tee conflict lock log
+    let harmless = "mkdir q; echo 1 | tee conflict lock log
         exec 3> gone; rm gone; echo x >&3; echo x > f@fd; exec 9> lock; $Z rm /lock; sync -d .";
     mount.sh(harmless).ok();
     assert_eq!(mount.sh("cat @status/problems").ok(), "");
     let cases = [
-        ("q/builtin", "echo too long > $F", "quota"),
-        ("q/inherited", "exec 3> $F; (sleep 0.1; date >&3) & exec 3>&-; wait", "quota"),
-        ("q/log", "{ date; sleep 1; } >> $F", "quota"),
+        ("q/builtin", "{ fill; echo too long; } > $F", "quota"),
+        ("q/inherited", "exec 3> $F; fill; (sleep 0.1; date >&3) & exec 3>&-; wait", "quota"),
+        ("q/log", "{ fill; date; sleep 1; } >> $F", "quota"),
         ("conflict", "exec 3<> $F; read <&3; $Z set /$F 2; echo 3 >&3", "has changed"),
         ("removed", "{ echo x; $Z rm /$F; } > $F", "no longer exists"),
         ("log", "{ $Z rm /$F; sync -d .; echo x; } >> $F", "not stored"),
@@ -40,11 +40,13 @@ fn each_refused_or_discarded_write_is_reported_once() {
         ("large", "head -c 2000000 /dev/zero > $F", "did not fit"),
     ];
     for ((name, script, reason), count) in cases.into_iter().zip(1..) {
-        mount.sh(&format!("F={name}; {script}; exit $?"));
+        // The quota comes after the open, so that only the commit notices it.
+        let fill = "$Z quota set /q --hard-bytes 1000; fill() { $Z quota set /q --hard-bytes 4; }";
+        mount.sh(&format!("{fill}; F={name}; {script}; exit $?"));
         expect_trace(&mut mount, name, reason);
         assert_eq!(metric(port, "lost_writes_total"), Some(count), "{name}");
     }
-    mount.sh("echo a > q/twice; exec 3> q/twice; echo too long > q/twice; exit $?");
+    mount.sh("$Z quota set /q --hard-bytes 4; echo a > q/twice; exec 3> q/twice; echo too long > q/twice; exit $?");
     assert_eq!(mount.sh("cat q/twice").ok(), "a\n", "the first truncation goes with the value");
 }
 
@@ -52,7 +54,7 @@ fn each_refused_or_discarded_write_is_reported_once() {
 fn a_write_that_is_closed_in_an_outage_is_reported() {
     let server = Znoded::start();
     let link = Proxy::of(&server.address());
-    let mut mount = Mount::of(link.address(), &["-o", "timeout=4"]);
+    let mut mount = Mount::of(link.address(), &["-o", "soft,timeout=4"]);
     mount.sh("echo old > cut; touch cut.1").ok();
     let writer = Background::start(&mount, "exec 3> cut; date >&3; echo written; exec sleep 1000");
     writer.wait_for("written");
@@ -80,6 +82,7 @@ fn a_file_that_has_lost_data_replaces_nothing_until_it_is_written_again() {
         ": > q/t; echo much too long > q/t",
         "echo much too long > q/t; touch q/t; chmod 600 q/t; cat q/t",
         "echo much too long > q/u; mv q/u q/t",
+        "echo much too long > q/t; echo end >> q/t",
         "head -c 2000000 /dev/zero > q/t",
         "mkdir l@pid=$$; { echo x; $Z rm /l; } > q/t",
     ];
@@ -93,8 +96,7 @@ fn a_file_that_has_lost_data_replaces_nothing_until_it_is_written_again() {
         }
         assert_eq!(mount.sh("cat f d/@data; echo [gi]*").ok(), "old\nold\n[gi]*\n", "{loss}");
     }
-    let repairs =
-        ["echo new > q/t", "echo new >> q/t", ": > q/t", "$Z set /q/t new", "rm q/t; touch q/t"];
+    let repairs = ["echo new > q/t", ": > q/t", "$Z set /q/t new", "rm q/t; touch q/t"];
     for repair in repairs {
         mount.sh("rm -f q/t; echo much too long > q/t; exit $?");
         mount.sh(&format!("{repair}; mv q/t f")).ok();

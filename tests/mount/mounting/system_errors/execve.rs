@@ -28,7 +28,7 @@ f = open("f", "w"); f.write("pid"); f.flush(); os.execv("/bin/true", ["true"])'"
 #[test]
 fn programs_call_exec_with_open_files() {
     let server = Znoded::start();
-    for options in ["rw", "hard"] {
+    for options in ["soft", "hard"] {
         let mount = Mount::of(&server.address(), &["-o", options]);
         for (script, expected) in SCRIPTS {
             let script = format!("rm -f f; {script}");
