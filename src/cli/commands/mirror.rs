@@ -52,12 +52,12 @@ const START_RETRY_PAUSE: Duration = Duration::from_secs(1);
 Examples:
   znode mirror /fleet /var/lib/fleet                       keep a copy up to date
   znode mirror --once /app/config /config                  update it once, as an init container
-  znode mirror /nginx /etc/nginx/fleet --retry --exec nginx -s reload
+  znode mirror /nginx /etc/nginx/fleet --exec nginx -s reload
 
 CMD gets the environment that 'znode watch --help' lists, with a line for each changed file, and
-ZNODE_MIRROR_DIR. It does not run if the copy was up to date. If it fails, the mirror reports that
-and continues, and runs it again after the next change or start; with --retry, until it succeeds,
-and with the changes of the failed runs too. If it cannot start, the mirror tries every second.
+ZNODE_MIRROR_DIR. It does not run if the copy was up to date. If it fails, it runs again until it
+succeeds, also with the changes of the failed runs; with --once, only at the next start. If it cannot
+start, the mirror tries every second.
 
 Exit status: 0 if --once has updated the whole copy; 1 on failure; 69 if --once cannot run CMD; 2 on
 usage errors.")]
@@ -75,9 +75,12 @@ pub struct MirrorCommand {
     /// Run the command after this long without changes, but at the latest after ten times as long
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "100ms")]
     debounce: Duration,
-    /// Repeat a failed command after 1 s, then at doubling intervals of up to 30 s
+    /// Repeat a failed command after 1 s, then at doubling intervals of up to 30 s (default)
     #[arg(long, requires = "exec", conflicts_with = "once")]
     retry: bool,
+    /// Run a failed command again only after the next change or start
+    #[arg(long, requires = "exec", overrides_with = "retry")]
+    no_retry: bool,
     /// Run a command after changes of the copy; takes all remaining arguments
     #[arg(long, num_args = 1.., allow_hyphen_values = true, value_name = "CMD")]
     exec: Vec<OsString>,
@@ -126,7 +129,7 @@ impl MirrorCommand {
         let mut environment = connector.environment();
         environment.push(("ZNODE_MIRROR_DIR", directory.to_string_lossy().into()));
         let mut rerun = Rerun::new(&self.exec, self.debounce, &self.path, environment);
-        rerun.retries = self.retry;
+        rerun.retries = !self.no_retry && !self.once;
         if copy.needs_command() {
             rerun.changes.request_run(Instant::now());
         }

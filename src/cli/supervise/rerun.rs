@@ -63,7 +63,7 @@ impl<'a> Rerun<'a> {
             environment,
             changes: ChangeBatch::default(),
             is_paused: false,
-            retries: false,
+            retries: true,
             child: None,
             running: ChangeBatch::default(),
             retry_at: None,
@@ -71,10 +71,10 @@ impl<'a> Rerun<'a> {
         }
     }
 
-    /// For a path on a mount: failed runs are repeated, and the command gets no variables.
+    /// For a path on a mount: the command gets no variables.
     pub fn on_mount(command: &'a [OsString], debounce: Duration, path: &'a str) -> Rerun<'a> {
         let rerun = Rerun::new(command, debounce, path, Vec::new());
-        Rerun { is_on_mount: true, retries: true, environment: Vec::new(), ..rerun }
+        Rerun { is_on_mount: true, environment: Vec::new(), ..rerun }
     }
 
     /// Changes a variable for later runs.

@@ -171,16 +171,16 @@ fn a_command_runs_after_each_burst_of_changes(service: &mut Service) {
 }
 
 fn a_failed_command_is_reported_and_the_watch_continues(service: &mut Service) {
-    let watch =
-        service.start("exec znode watch --initial /a --exec sh -c 'echo run >> reported; exit 4'");
-    wait_until("the first run", SOON, || watch.log_text().contains("failed with exit status 4"));
+    let watch = service
+        .start("exec znode watch -i /a --no-retry --exec sh -c 'echo run >> reported; exit 4'");
+    wait_until("the first run", SOON, || watch.log_text().contains("failed with exit status 4\n"));
     service.sh("znode create /a x").ok();
     wait_until("the second run", SOON, || service.read("reported") == "run\nrun\n");
     service.sh("znode watch -i /a --exec no-such-program").says_only(69, &["no-such-program"]);
 }
 
-fn with_retry_a_failed_command_runs_again_with_its_changes(service: &mut Service) {
-    let script = "exec znode watch -ri /a --retry --exec sh -c 'test ! -e broken && \
+fn a_failed_command_runs_again_with_its_changes(service: &mut Service) {
+    let script = "exec znode watch -ri /a --exec sh -c 'test ! -e broken && \
                   echo run $(echo \"$ZNODE_WATCH_EVENTS\" | cut -f2) >> reported'";
     let watch = service.start(script);
     service.wait_for_line("reported", "run");
@@ -214,7 +214,7 @@ on_znoded![|server| &mut super::Service::of(server);
     watch_exits_quietly_when_its_output_is_closed,
     a_command_runs_after_each_burst_of_changes,
     a_failed_command_is_reported_and_the_watch_continues,
-    with_retry_a_failed_command_runs_again_with_its_changes,
+    a_failed_command_runs_again_with_its_changes,
     changes_during_a_short_outage_are_found,
     changes_while_the_session_expired_are_found,
 ];

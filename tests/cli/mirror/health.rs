@@ -71,13 +71,13 @@ fn a_broken_command_stops_no_copying_and_shows_until_a_run_succeeds() {
 }
 
 #[test]
-fn with_retry_a_failed_command_runs_again_without_another_change() {
+fn a_failed_command_runs_again_without_another_change() {
     let server = Znoded::start();
     let world = World::of(&server);
     world.write("touch f");
     let service = Service::of(&world);
     let hook = r#"sh -c 'test -e mended && echo "$ZNODE_WATCH_EVENTS" > ran'"#;
-    let _mirror = service.start(&format!("--retry --exec {hook}"));
+    let _mirror = service.start(&format!("--exec {hook}"));
     service.until("the command failed");
     world.sh("touch mended").ok();
     service.until("STATUS=up to date");

@@ -54,10 +54,9 @@ Environment of CMD:
   ZNODE_WATCH_OMITTED   number of lines omitted from ZNODE_WATCH_EVENTS
   ZNODE_WATCH_COUNT     number of changes
   ZNODE_SERVERS         the servers in use
-Signals are passed on to CMD. If CMD fails, the failure is reported and the watch continues. With
---retry, CMD runs again until it succeeds, and also gets the changes of the failed runs. In CMD, use
-'znode get --sync' and 'znode ls --sync': it may connect to a server that has not applied the change
-yet.
+Signals are passed on to CMD. If CMD fails, it runs again until it succeeds, and also gets the changes
+of the failed runs. In CMD, use 'znode get --sync' and 'znode ls --sync': it may connect to a server
+that has not applied the change yet.
 
 Exit status: 0 when the reader of the output closes it; 1 on failure; 69 if CMD cannot be run; 2 on
 usage errors.")]
@@ -74,9 +73,12 @@ pub struct WatchCommand {
     /// Run the command after this long without changes, but at the latest after ten times as long
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "100ms")]
     debounce: Duration,
-    /// Repeat a failed command after 1 s, then at doubling intervals of up to 30 s
+    /// Repeat a failed command after 1 s, then at doubling intervals of up to 30 s (default)
     #[arg(long, requires = "exec")]
     retry: bool,
+    /// Run a failed command again only after the next change
+    #[arg(long, requires = "exec", overrides_with = "retry")]
+    no_retry: bool,
     /// Run a command after changes; takes all remaining arguments
     #[arg(long, num_args = 1.., allow_hyphen_values = true, value_name = "CMD")]
     exec: Vec<OsString>,
@@ -147,7 +149,7 @@ impl WatchCommand {
             signal = signals.next_terminating() => return Ok(signals::die_of(signal)),
         };
         let mut rerun = Rerun::new(&self.exec, self.debounce, &self.path, connector.environment());
-        rerun.retries = self.retry;
+        rerun.retries = !self.no_retry;
         let result = loop {
             tokio::select! {
                 item = stream.next() => match item {
