@@ -25,6 +25,25 @@ pub fn only_the_output_of_a_successful_command_is_stored(hosts: &mut Hosts) {
     assert_eq!(hosts.remote("cat d/f; ls -A d"), "two\nf\n");
 }
 
+#[test]
+fn an_empty_input_replaces_no_value() {
+    let server = znodefs_tests::Znoded::start();
+    let hosts = Hosts::of(&server.address(), "soft");
+    hosts.remote("echo old > f");
+    for (script, advice) in [
+        ("false | znode fs write f", "znode fs write f true"),
+        ("znode fs write f <&-", "znode fs write f true"),
+        ("znode fs write job-@seq $CMD < /dev/null", " true)"),
+        ("false | znode -s $SERVER set /f -", "znode set /f ''"),
+    ] {
+        hosts.there.sh(script).says_only(1, &["standard input is empty", advice]);
+    }
+    assert_eq!(hosts.remote("ls -A; cat f"), "f\nzookeeper\nold\n");
+    for advice in ["znode fs write f true", "znode -s $SERVER set /f ''"] {
+        assert_eq!(hosts.remote(&format!("echo old > f; {advice}; sync -d .; wc -c < f")), "0\n");
+    }
+}
+
 fn readers_never_see_a_part(hosts: &mut Hosts) {
     let read = "echo reading; until [ -e ~/go ]; do for n in 1 2 3; do
         size=$(set -o pipefail; cat f$n 2> /dev/null | wc -c) && echo $size; done; done | sort -u";

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use super::{End, absolute, failed, file_parser};
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::fs::link::{Connection, Reply, Request};
+use crate::cli::output::shell_word;
 use crate::cli::supervise::child::{ChildCommand, ChildExit, CommandLine};
 use crate::cli::supervise::protocol::Extent;
 use crate::cli::supervise::signals::Signals;
@@ -32,7 +33,7 @@ type Reading = JoinHandle<io::Result<File>>;
 ///
 /// Readers on all hosts see the old value or the new one, and never an empty new file. Exit status 0
 /// means that the value is stored. Prefer CMD to a pipe, whose reader cannot tell that the writer has
-/// failed.
+/// failed. For that reason an empty standard input is refused, while CMD may print nothing.
 ///
 /// The mode, owner and extended attributes of FILE stay, or the command refuses. A symbolic link is
 /// followed. FILE may end with @eph, @seq or @ttl; an ephemeral file is refused without its suffix.
@@ -93,6 +94,14 @@ impl WriteCommand {
             value = reading => value.unwrap_or_else(|error| Err(error.into())),
         };
         let value = value.map_err(|error| self.unreadable(&error))?;
+        if self.command.is_empty() && value.metadata().is_ok_and(|value| value.len() == 0) {
+            let reason = format!(
+                "not written: standard input is empty (to store an empty value, run: znode fs write \
+                 {} true)",
+                shell_word(&self.file.to_string_lossy())
+            );
+            return Err(failed(&self.file, reason));
+        }
 
         // The helper resolves the path again, since the mount may have restarted.
         helper.send(&Request::Store(path), Some(value.as_fd()));

@@ -29,7 +29,7 @@ pub struct SetCommand {
     /// Path of the znode
     #[arg(value_parser = parse_path)]
     path: String,
-    /// New data, or - to read standard input
+    /// New data, or - to read standard input, which must not be empty
     #[arg(group = "value", allow_hyphen_values = true)]
     data: Option<OsString>,
     /// Read the new data from a file
@@ -49,6 +49,14 @@ pub struct SetCommand {
 impl SetCommand {
     pub async fn run(self, client: &Client) -> Result<(), Failure> {
         let data = read_data(self.data.as_ref(), self.file.as_ref(), client.request_length_max())?;
+        // A pipe does not show that its writer has failed.
+        if self.data.as_ref().is_some_and(|data| data == "-") && data.as_deref() == Some(b"") {
+            return Err(Failure::failed(format!(
+                "{}: not set: standard input is empty (to store an empty value, run: znode set {} '')",
+                self.path,
+                shell_word(&self.path)
+            )));
+        }
         let mut result = client.set_data(&self.path, data.clone(), self.version).await.map(drop);
         // Retry if another client creates or deletes the znode between the two requests.
         while self.create && failed_with(&result, ErrorCode::NoNode) {
