@@ -2,16 +2,19 @@
 //! `znode fs watch`.
 
 use std::ffi::OsString;
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
 
 use super::child::{ChildCommand, CommandLine};
+use super::process_tree::{Waited, wait_for_any};
 use super::protocol::Extent;
-use super::signals::Signals;
+use super::signals::{self, Signals};
 use super::sleep_until;
 use crate::cli::failure::{Failure, print_message};
+use crate::cli::output::reader_closed;
 use crate::cli::watch::change_batch::ChangeBatch;
 
 /// The pause before a failed run is repeated. It doubles with each failure in a row.
@@ -88,6 +91,10 @@ impl<'a> Rerun<'a> {
         self.child.is_none() && self.due().is_none()
     }
 
+    pub fn is_running(&self) -> bool {
+        self.child.is_some()
+    }
+
     fn due(&self) -> Option<Instant> {
         if self.is_paused { None } else { self.wanted_at() }
     }
@@ -106,7 +113,7 @@ impl<'a> Rerun<'a> {
         let Some(child) = &mut self.child else {
             return tokio::select! {
                 () = sleep_until(self.due()) => self.start(),
-                signal = signals.next_terminating() => Ok(RunEvent::Terminated(signal)),
+                signal = reap_until_terminated(signals) => Ok(RunEvent::Terminated(signal)),
             };
         };
         let exit = child.wait(signals).await;
@@ -147,5 +154,27 @@ impl<'a> Rerun<'a> {
         self.child = Some(ChildCommand::start(line)?);
         self.running = std::mem::take(&mut self.changes);
         Ok(RunEvent::Started)
+    }
+}
+
+/// Returns the next terminating signal. As PID 1 or a subreaper, this process inherits the daemons of
+/// earlier runs.
+async fn reap_until_terminated(signals: &mut Signals) -> Signal {
+    loop {
+        while let Waited::Child(..) = wait_for_any(0) {}
+        match signals.next().await {
+            signal if signals::is_terminating(signal) => return signal,
+            Signal::SIGTSTP => signals::stop(Signal::SIGTSTP),
+            _ => {}
+        }
+    }
+}
+
+/// Resolves when the reader of standard output has closed it. A watch outlasts its terminal.
+pub async fn output_closed() {
+    if std::io::stdout().is_terminal() {
+        std::future::pending().await
+    } else {
+        reader_closed().await
     }
 }

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use znodefs_tests::deadline::pause;
 use znodefs_tests::{Background, Feature, Server, Znoded, wait_until};
 
-use crate::hosts::{Frozen, Hosts, SHORT_SESSION, SOON, helper_of, soft_and_hard};
+use crate::hosts::{Frozen, Hosts, SHORT_SESSION, SOON, children_of, helper_of, soft_and_hard};
 
 /// Longer than the time between two looks at the path, and than the first pause after a failure.
 const QUIET_TIME: Duration = Duration::from_millis(1500);
@@ -95,6 +95,35 @@ fn a_failed_run_is_repeated_with_back_off(hosts: &mut Hosts) {
     watcher.wait_for("done");
     watcher.process().signal(Signal::SIGTERM);
     assert_eq!(watcher.code(), 143);
+}
+
+#[test]
+fn the_watch_ends_when_its_output_is_closed() {
+    let server = Znoded::start();
+    let hosts = Hosts::of(&server.address(), "soft");
+    hosts.remote("echo ready > f");
+    for watch in ["fs watch f", "-s $SERVER watch -i /f --exec"] {
+        hosts.remote(&format!("set -o pipefail; timeout 15 znode {watch} cat f | grep -q ready"));
+    }
+}
+
+#[test]
+fn an_idle_watch_reaps_the_daemons_that_it_inherits() {
+    let server = Znoded::start();
+    let hosts = Hosts::of(&server.address(), "soft");
+    // PR_SET_CHILD_SUBREAPER makes it adopt orphans, as PID 1 of a container does.
+    let reaper = "import ctypes, os, sys; ctypes.CDLL(None).prctl(36, 1, 0, 0, 0); \
+                  os.execvp(sys.argv[1], sys.argv[1:])";
+    let daemon = "echo $$ > ~/daemon; echo in; until [ -e ~/go ]; do sleep 0.05; done";
+    let mut watcher = hosts
+        .start(&format!("exec python3 -c '{reaper}' znode fs watch f setsid -f sh -c '{daemon}'"));
+    watcher.wait_for("in");
+    let daemon = std::fs::read_to_string(hosts.home.join("daemon")).unwrap();
+    let watcher_pid = watcher.process().pid();
+    let is_child = || children_of(watcher_pid).iter().any(|pid| pid.to_string() == daemon.trim());
+    wait_until("the run has ended", SOON, || is_child() && children_of(watcher_pid).len() == 2);
+    hosts.touch("go");
+    wait_until("the daemon is reaped", SOON, || !is_child());
 }
 
 fn the_watch_outlasts_an_outage(hosts: &mut Hosts) {

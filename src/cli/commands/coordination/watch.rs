@@ -13,7 +13,7 @@ use crate::cli::arguments::{parse_duration, parse_path};
 use crate::cli::connector::{Connector, close};
 use crate::cli::failure::Failure;
 use crate::cli::output::{format_json, print_line, reader_closed};
-use crate::cli::supervise::rerun::{Rerun, RunEvent};
+use crate::cli::supervise::rerun::{Rerun, RunEvent, output_closed};
 use crate::cli::supervise::signals::{self, Signals};
 use crate::cli::watch::change_batch::{ChangeBatch, format_line};
 use crate::cli::watch::change_stream::{ChangeStream, StreamItem};
@@ -150,8 +150,10 @@ impl WatchCommand {
         };
         let mut rerun = Rerun::new(&self.exec, self.debounce, &self.path, connector.environment());
         rerun.retries = !self.no_retry;
+        let mut closed = std::pin::pin!(output_closed());
         let result = loop {
             tokio::select! {
+                () = &mut closed, if !rerun.is_running() => break Err(Failure::OutputClosed),
                 item = stream.next() => match item {
                     Ok(item) => self.collect(item, &mut rerun.changes),
                     Err(failure) => break Err(failure),

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::{End, absolute, failed};
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::fs::link::{Connection, Reply, Request};
-use crate::cli::supervise::rerun::{Rerun, RunEvent};
+use crate::cli::supervise::rerun::{Rerun, RunEvent, output_closed};
 use crate::cli::supervise::signals::{self, Signals};
 use crate::cli::supervise::sleep_until;
 
@@ -35,7 +35,8 @@ Examples:
 
 Signals are passed on to CMD, and INT, TERM, HUP and QUIT end the watch.
 
-Exit status: 69 if CMD cannot be run at the start; 1 on other failures; 2 on usage errors.")]
+Exit status: 0 when the reader of the output closes it; 69 if CMD cannot be run at the start; 1 on
+other failures; 2 on usage errors.")]
 pub struct WatchCommand {
     /// Watch all subdirectories too, without following symbolic links
     #[arg(short)]
@@ -63,11 +64,13 @@ impl WatchCommand {
         // Each run stays paused until the helper has seen that the path is on a mount.
         let mut is_looking = false;
         rerun.is_paused = true;
+        let mut closed = std::pin::pin!(output_closed());
 
         loop {
             let look_at = if rerun.is_paused && !is_looking { rerun.wanted_at() } else { None };
             tokio::select! {
                 biased;
+                () = &mut closed, if !rerun.is_running() => return Ok(End::Code(0)),
                 event = rerun.next(signals) => {
                     match event {
                         Ok(RunEvent::Terminated(signal)) => return Ok(End::Signal(signal)),
