@@ -333,6 +333,7 @@ impl Committer {
             }
         };
 
+        Self::note_failure(file, trigger, &failure);
         self.fail(file, pending, stage, recipient, failure)
     }
 

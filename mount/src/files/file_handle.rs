@@ -42,6 +42,9 @@ pub(crate) struct FileHandle {
     pub(super) is_limit_logged: AtomicBool,
     /// The reason that was last logged for dropping this handle's buffered data.
     pub(super) logged_loss: Mutex<String>,
+    /// The value of `changed` when `write` or `fsync` last returned a failure to store the changes.
+    #[serde(default)]
+    pub(super) failed: Mutex<Option<u64>>,
     /// Whether the file was opened with a suffix, such as `NAME@eph`. The kernel's inotify events
     /// then carry that name instead of the znode's.
     pub(super) has_other_name: AtomicBool,
@@ -61,6 +64,7 @@ impl FileHandle {
             fences: Mutex::default(),
             is_limit_logged: AtomicBool::new(false),
             logged_loss: Mutex::default(),
+            failed: Mutex::default(),
             has_other_name: AtomicBool::new(false),
             times: Mutex::default(),
         }
@@ -86,6 +90,16 @@ impl FileHandle {
     /// Returns the mount-wide sequence number of this handle's last write or truncation, or 0.
     pub(crate) fn last_change(&self) -> u64 {
         self.changed.load(Ordering::Relaxed)
+    }
+
+    /// Records that the writer gets an error for all of its changes so far.
+    pub(crate) fn note_returned_failure(&self) {
+        *self.failed.lock() = Some(self.last_change());
+    }
+
+    /// Returns whether the writer has got an error, and has changed nothing since.
+    pub(super) fn has_returned_failure(&self) -> bool {
+        *self.failed.lock() == Some(self.last_change())
     }
 
     /// Returns whether this handle's last truncation to zero, if any, came before the last change

@@ -160,6 +160,13 @@ impl Router {
         record_name(fs, inode, call, &answer);
         answer.map_err(|failure| {
             self.status.count_failure(failure.errno());
+            // The buffer outlasts these errors, and may be dropped at the close.
+            if let Call::Write { handle, .. } | Call::Fsync(handle) = call
+                && matches!(failure.errno(), Errno::ETIMEDOUT | Errno::ESTALE)
+                && let Some(file) = fs.files.get(*handle)
+            {
+                file.note_returned_failure();
+            }
             let path = || fs.cache.inode(inode).map(|inode| inode.path.to_string());
             failure.report(|| path().unwrap_or_default())
         })

@@ -646,6 +646,7 @@ fn change(
     let applied = apply(&mut file.state(), length_max);
     let is_abandoned = file.state().is_abandoned;
     if is_abandoned && had_data {
+        file.note_returned_failure();
         fs.committer.report_loss(file, "the rest of the new value did not fit");
     } else if is_abandoned || applied.is_err() && errno == Errno::EDQUOT {
         fs.committer.mark_incomplete(file);

@@ -1,15 +1,20 @@
 //! Reports costly appends, and buffered data that the mount drops. Many programs ignore the result of
-//! close(2), so each loss goes to the log, `@status/problems` and a counter, even if a program has got
-//! the error.
+//! close(2), so each loss goes to the log, `@status/problems` and a counter, even if a close has
+//! returned the error. One that `write` or `fsync` has returned is only logged.
 
 use std::fmt::Display;
 use std::sync::Arc;
 
+use fuser::Errno;
+
 use super::Committer;
 use crate::cache::Inode;
+use crate::failure::Failure;
 use crate::files::FileHandle;
 use crate::files::open_file::Commit;
+use crate::files::policy::Trigger;
 use crate::files::rewrites::describe;
+use crate::tree::CallProgress;
 
 impl Committer {
     /// Describes files with costly appends, for `@status/problems`.
@@ -53,8 +58,23 @@ impl Committer {
         if std::mem::replace(&mut *file.logged_loss.lock(), reason.clone()) != reason {
             tracing::error!(%path, "written data lost: {reason}");
         }
-        self.losses.lock().record(path, reason, self.tree.now());
+        if !file.has_returned_failure() {
+            self.losses.lock().record(path, reason, self.tree.now());
+        }
         self.mark_incomplete(file);
+    }
+
+    /// Notes a failed commit whose error `write` or `fsync` is about to return. `-o hard` may still
+    /// retry a timeout, and an interrupted call has had its reply.
+    pub(super) fn note_failure(file: &FileHandle, trigger: Trigger, failure: &Failure) {
+        let is_of_writer = matches!(
+            trigger,
+            Trigger::Change | Trigger::Overwrite | Trigger::Fsync { has_written: true }
+        );
+        let is_awaited = CallProgress::current().is_some_and(|call| !call.has_failed());
+        if is_of_writer && is_awaited && failure.errno() != Errno::ETIMEDOUT {
+            file.note_returned_failure();
+        }
     }
 
     /// Lists an incomplete file in `@status/problems` again. Its rename may be refused long after

@@ -37,7 +37,6 @@ fn each_refused_or_discarded_write_is_reported_once() {
         ("removed", "{ echo x; $Z rm /$F; } > $F", "no longer exists"),
         ("log", "{ $Z rm /$F; sync -d .; echo x; } >> $F", "not stored"),
         ("fenced", "mkdir l@pid=$$; { echo x; $Z rm /l; } > $F", "lock was lost"),
-        ("large", "head -c 2000000 /dev/zero > $F", "did not fit"),
     ];
     for ((name, script, reason), count) in cases.into_iter().zip(1..) {
         // The quota comes after the open, so that only the commit notices it.
@@ -48,6 +47,40 @@ fn each_refused_or_discarded_write_is_reported_once() {
     }
     mount.sh("$Z quota set /q --hard-bytes 4; echo a > q/twice; exec 3> q/twice; echo too long > q/twice; exit $?");
     assert_eq!(mount.sh("cat q/twice").ok(), "a\n", "the first truncation goes with the value");
+}
+
+#[test]
+fn a_loss_that_write_or_fsync_has_returned_is_only_logged() {
+    let server = Znoded::configured("enforceQuota=true\n", "");
+    let link = Proxy::of(&server.address());
+    let znode = format!("{} --servers {}", binary("znode").display(), server.address());
+    let mount = Mount::of(link.address(), &["-o", "soft,timeout=4"]);
+    let mut mount = mount.with_shell(|shell| shell.variable("Z", znode));
+    mount.sh("mkdir q; $Z quota set /q --hard-bytes 4").ok();
+    for (script, error, logged) in [
+        ("head -c 2000000 /dev/zero > large", "too large", "did not fit"),
+        ("date | dd conv=fsync of=q/flushed", "quota", "/q/flushed"),
+        ("date | dd oflag=sync of=q/direct", "quota", "/q/direct"),
+        ("$Z fs write q/f date", "Quota exceeded", "/q/.znode-write."),
+    ] {
+        mount.sh(script).fails(error);
+        let is_logged = |line: &str| line.contains("data lost") && line.contains(logged);
+        wait_until(script, LIMIT, || mount.process().log_text().lines().any(is_logged));
+    }
+
+    let script = "exec 3> cut; echo opened; until [ -e $HOME/cut ]; do sleep 0.05; done
+        date | dd conv=fsync >&3";
+    let home = znodefs_tests::Directory::new();
+    let mut writer = Background::in_shell(&mount.shell().variable("HOME", home.display()), script);
+    writer.wait_for("opened");
+    link.cut();
+    std::fs::write(home.join("cut"), "").unwrap();
+    assert_eq!(writer.code(), 1);
+    let is_logged = |line: &str| line.contains("data lost") && line.contains("/cut");
+    wait_until("the close drops it", LIMIT, || mount.process().log_text().lines().any(is_logged));
+    link.mend();
+    wait_until("the outage ends", LIMIT, || mount.sh("sync -d .").code == 0);
+    assert_eq!(mount.sh("cat @status/problems").ok(), "");
 }
 
 #[test]
