@@ -9,6 +9,8 @@
 #![warn(unreachable_pub)]
 
 #[doc(hidden)]
+pub mod claims;
+#[doc(hidden)]
 pub mod connection;
 #[doc(hidden)]
 pub mod difference;

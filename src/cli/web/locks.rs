@@ -50,7 +50,7 @@ impl Tracker {
         let top = connector.path_from_root("/");
         let claims = claims.values().flatten().flatten();
         let own = claims.filter(|claim| path::is_within(&claim.path, &top));
-        let rows = own.map(|claim| claim.row(connector));
+        let rows = own.map(|claim| claim.row(connector.path_in_chroot(&claim.path)));
         let rows =
             rows.map(|row| ClaimRow { host: hosts.get(&row.session).map(String::as_str), ..row });
         Ok(rows.map(|row| json!(row)).collect())
@@ -138,7 +138,7 @@ impl Candidates {
     ) -> Result<Option<Vec<Claim>>, (String, Error)> {
         let ask = |path: &&String| client.stat(path, false);
         pipeline(&self.unchecked, ask, |path, reply| match reply {
-            Ok(stat) if locks::may_be_claim(path, &stat) => {
+            Ok(stat) if znodefs::claims::may_be_claim(path, &stat) => {
                 self.have_changed |= self.paths.insert(path.clone());
                 Ok(())
             }

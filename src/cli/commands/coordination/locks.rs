@@ -1,16 +1,15 @@
 //! `znode locks`: prints who holds each lock and who waits.
 
-use std::io::{self, BufWriter, Write};
+use std::io;
 
 use znodefs::client::{Client, Error};
 use znodefs::program::handover::HANDOVER_DELAY;
-use znodefs::timestamp::format_time;
 
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;
 use crate::cli::ensemble_status::hosts;
 use crate::cli::failure::{Failure, print_message};
-use crate::cli::output::{format_json, print_line, print_table, shell_word};
+use crate::cli::output::shell_word;
 use crate::cli::supervise::signals::Signals;
 use crate::cli::tree::locks::breaking::{self, Ending, Holders};
 use crate::cli::tree::locks::{self, Claim, ClaimRow};
@@ -180,21 +179,12 @@ impl LocksCommand {
         Failure::operation(&self.path, error, |_| None)
     }
 
-    fn print(&self, claims: &[Claim], connector: &Connector<'_>) -> io::Result<()> {
-        let rows = claims.iter().map(|claim| claim.row(connector));
-        let mut rows =
-            rows.map(|row| if self.breaks { ClaimRow { state: "broken", ..row } } else { row });
-        let mut out = BufWriter::new(io::stdout());
-        let headings = ["PATH", "KIND", "MODE", "STATE", "SINCE", "SESSION", "OWNER", "HOST"];
-        if self.json {
-            rows.try_for_each(|row| print_line(&mut out, format_json(&row)))?;
-        } else if claims.iter().any(|claim| claim.host.is_some()) {
-            print_table(&mut out, headings, rows.map(cells))?;
-        } else {
-            let [headings @ .., _host] = headings;
-            print_table(&mut out, headings, rows.map(cells).map(|[cells @ .., _host]| cells))?;
-        }
-        out.flush()
+    fn print<'a>(&self, claims: &'a [Claim], connector: &Connector<'_>) -> io::Result<()> {
+        let row = |claim: &'a Claim| {
+            let row = claim.row(connector.path_in_chroot(&claim.path));
+            if self.breaks { ClaimRow { state: "broken", ..row } } else { row }
+        };
+        locks::print(claims.iter().map(row).collect(), self.json)
     }
 }
 
@@ -205,10 +195,4 @@ async fn list(client: &Client, top: &str) -> Result<Claims, Failure> {
     let found = locks::find(client, top).await;
     let found = found.map_err(|(path, error)| Failure::operation(&path, error, |_| None))?;
     Ok((found.claims, Failure::unreadable(&found.unreadable, "not searched for locks")))
-}
-
-fn cells(row: ClaimRow<'_>) -> [String; 8] {
-    let since = format_time(row.since);
-    let [owner, host] = [row.owner, row.host].map(|name| name.unwrap_or("-"));
-    [row.path, row.kind, row.mode, row.state, &since, &row.session, owner, host].map(String::from)
 }

@@ -14,8 +14,9 @@ pub struct Visit {
     pub is_last: bool,
 }
 
-pub struct TreeWalk<'a> {
-    client: &'a Client,
+pub struct TreeWalk<'a, S = Client> {
+    client: &'a S,
+    chroot: Option<&'a str>,
     /// Children are not visited below this many levels.
     depth_max: usize,
     /// Decides by its path whether to visit a descendant, and those below it.
@@ -39,12 +40,20 @@ impl<'a> TreeWalk<'a> {
 
     /// Visits only `depth_max` levels below `path`.
     pub fn with_depth(client: &'a Client, path: &str, depth_max: usize) -> TreeWalk<'a> {
+        TreeWalk { chroot: client.chroot(), ..TreeWalk::without_chroot(client, path, depth_max) }
+    }
+}
+
+impl<'a, S: Operations> TreeWalk<'a, S> {
+    /// Like [`TreeWalk::with_depth`], for any session whose paths begin at the real root.
+    pub fn without_chroot(client: &'a S, path: &str, depth_max: usize) -> TreeWalk<'a, S> {
         let top = PendingVisit { path: path.to_string(), depth: 0, is_last: true, listed: None };
-        TreeWalk { client, depth_max, is_wanted: Box::new(|_| true), stack: vec![top] }
+        let is_wanted = Box::new(|_: &str| true);
+        TreeWalk { client, chroot: None, depth_max, is_wanted, stack: vec![top] }
     }
 
     /// Leaves out the descendants whose paths `is_wanted` rejects, with their subtrees.
-    pub fn only(self, is_wanted: impl Fn(&str) -> bool + Send + Sync + 'a) -> TreeWalk<'a> {
+    pub fn only(self, is_wanted: impl Fn(&str) -> bool + Send + Sync + 'a) -> TreeWalk<'a, S> {
         TreeWalk { is_wanted: Box::new(is_wanted), ..self }
     }
 
@@ -96,9 +105,8 @@ impl<'a> TreeWalk<'a> {
         }
         names.sort_unstable_by(|a, b| b.cmp(a));
         let paths = names.iter().map(|name| path::join(&parent.path, name));
-        let may_have_pins = absolute(self.client.chroot(), &parent.path) == "/zookeeper";
-        let is_pin =
-            |path: &str| may_have_pins && is_acl_pin(&absolute(self.client.chroot(), path));
+        let may_have_pins = absolute(self.chroot, &parent.path) == "/zookeeper";
+        let is_pin = |path: &str| may_have_pins && is_acl_pin(&absolute(self.chroot, path));
         let paths = paths.filter(|path| !is_pin(path) && (self.is_wanted)(path)).enumerate();
         self.stack.extend(paths.map(|(index, path)| PendingVisit {
             path,
