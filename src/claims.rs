@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::{Error, Operations, if_exists};
 use crate::recipe::LockMode;
-use crate::recipe::contender::Contender;
+use crate::recipe::contender::{Contender, holding};
 use crate::recipe::lock_directory::HOLDER;
 use crate::recipe::subtree::pipeline;
 use crate::recipe::subtree::walk::TreeWalk;
@@ -284,24 +284,23 @@ fn claims_of(queue: &str, contenders: &BTreeMap<String, (Stat, Option<String>)>)
         Some(file) => (file, LockKind::File),
         None => (queue.into(), LockKind::Queue),
     };
-    let (ordered, holders) = in_order(contenders.keys());
-    let claim = |(index, contender): (usize, &Contender<'_>)| {
+    let claim = |(contender, holds): (Contender<'_>, bool)| {
         let (stat, owner) = &contenders[contender.name];
         let mode = contender.mode;
-        let holds = index < holders;
         let owner = owner.clone();
         let znode = path::join(queue, contender.name);
         Claim { mode, holds, owner, ..Claim::holder(&path, &znode, kind, stat) }
     };
-    ordered.iter().enumerate().map(claim).collect()
+    in_order(contenders.keys()).into_iter().map(claim).collect()
 }
 
-/// Returns the contenders among `names` in the order of their queue, and how many hold the lock.
-pub fn in_order<'a>(names: impl Iterator<Item = &'a String>) -> (Vec<Contender<'a>>, usize) {
+/// Returns the contenders among `names` in the order of their queue, each with whether it holds the
+/// lock.
+pub fn in_order<'a>(names: impl Iterator<Item = &'a String>) -> Vec<(Contender<'a>, bool)> {
     let mut all: Vec<_> = names.filter_map(|name| contender(name)).collect();
     all.sort_by_key(|contender| contender.counter);
-    let readers = all.iter().take_while(|contender| contender.mode == LockMode::Shared).count();
-    (all, readers.max(1))
+    let holding = holding(&all);
+    all.into_iter().zip(holding).collect()
 }
 
 /// Returns the path of the file whose lock has this queue; `None` for other znodes.

@@ -3,12 +3,15 @@
 //!
 //! A contender is an ephemeral sequential child of the lock's znode. Names are compatible with
 //! kazoo's `Lock`, `WriteLock` and `ReadLock`: 32 hexadecimal digits, a marker, and the 10-digit
-//! counter.
+//! counter. A shared contender with a limit has that before its marker, so that every client can tell
+//! whether it holds the lock. Clients that do not know this see an ordinary shared contender.
 
 /// Used by kazoo's `Lock` and `WriteLock`.
 const EXCLUSIVE_MARKER: &str = "__lock__";
 /// Used by kazoo's `ReadLock`.
 const SHARED_MARKER: &str = "__rlock__";
+/// Precedes the limit in the name of a shared contender that has one.
+const LIMIT_MARKER: &str = "__limit";
 /// The number of digits that the server appends to a sequential znode.
 pub(super) const COUNTER_DIGITS: usize = 10;
 
@@ -24,12 +27,14 @@ pub enum LockMode {
 impl LockMode {
     /// Returns the name to create a contender with; the server appends the counter. `unique`
     /// identifies the contender if the reply to its creation is lost.
-    pub(crate) fn name_prefix(self, unique: u128) -> String {
-        let marker = match self {
-            LockMode::Exclusive => EXCLUSIVE_MARKER,
-            LockMode::Shared => SHARED_MARKER,
-        };
-        format!("{unique:032x}{marker}")
+    pub(crate) fn name_prefix(self, unique: u128, limit: usize) -> String {
+        match self {
+            LockMode::Exclusive => format!("{unique:032x}{EXCLUSIVE_MARKER}"),
+            LockMode::Shared if limit > 1 => {
+                format!("{unique:032x}{LIMIT_MARKER}{limit}{SHARED_MARKER}")
+            }
+            LockMode::Shared => format!("{unique:032x}{SHARED_MARKER}"),
+        }
     }
 }
 
@@ -61,6 +66,26 @@ impl<'a> Contender<'a> {
         };
         Some(Contender { name, mode, counter: digits.parse().ok()? })
     }
+
+    /// Returns the limit of a shared contender: it waits while that many with a limit precede it.
+    fn limit(&self) -> Option<usize> {
+        let (before, _) = self.name.rsplit_once(SHARED_MARKER)?;
+        before.rsplit_once(LIMIT_MARKER)?.1.parse().ok().filter(|limit| *limit > 0)
+    }
+}
+
+/// Returns for each contender of a queue whether it holds the lock. The limit of an exclusive one is
+/// known only to itself, and counts as 1.
+#[doc(hidden)]
+pub fn holding(queue: &[Contender<'_>]) -> Vec<bool> {
+    let (mut limited, mut is_excluded) = (0, false);
+    let holds = |(position, contender): (usize, &Contender<'_>)| {
+        is_excluded |= contender.mode == LockMode::Exclusive;
+        let limit = contender.limit();
+        limited += usize::from(limit.is_some());
+        position == 0 || (!is_excluded && limit.is_none_or(|limit| limited <= limit))
+    };
+    queue.iter().enumerate().map(holds).collect()
 }
 
 /// Returns the contenders among a lock's children in queue order.
@@ -75,7 +100,8 @@ pub fn queue<'a>(children: impl IntoIterator<Item = &'a str>) -> Vec<Contender<'
 ///
 /// Watching only these avoids the herd effect. A shared contender waits for the nearest exclusive
 /// one before it, an exclusive contender for the `limit` nearest ones before it: while all of them
-/// exist, at least `limit` contenders precede it.
+/// exist, at least `limit` contenders precede it. A shared contender with a limit then does the same
+/// among its like.
 pub(crate) fn blockers<'a>(
     queue: &[Contender<'a>],
     own: &str,
@@ -86,11 +112,22 @@ pub(crate) fn blockers<'a>(
     Some(match queue[position].mode {
         LockMode::Shared => {
             let exclusive = |contender: &&Contender<'a>| contender.mode == LockMode::Exclusive;
-            before.iter().rev().find(exclusive).into_iter().copied().collect()
+            match (before.iter().rev().find(exclusive), queue[position].limit()) {
+                (Some(exclusive), _) => vec![*exclusive],
+                (None, None) => Vec::new(),
+                (None, Some(limit)) => {
+                    let limited = before.iter().filter(|contender| contender.limit().is_some());
+                    nearest(&limited.copied().collect::<Vec<_>>(), limit)
+                }
+            }
         }
-        LockMode::Exclusive if before.len() < limit => Vec::new(),
-        LockMode::Exclusive => before[before.len() - limit..].to_vec(),
+        LockMode::Exclusive => nearest(before, limit),
     })
+}
+
+/// Returns the last `limit` contenders; none if there are fewer.
+fn nearest<'a>(before: &[Contender<'a>], limit: usize) -> Vec<Contender<'a>> {
+    before.len().checked_sub(limit).map_or_else(Vec::new, |start| before[start..].to_vec())
 }
 
 #[cfg(test)]
@@ -98,11 +135,11 @@ mod tests {
     use super::*;
 
     fn exclusive(counter: u32) -> String {
-        format!("{}{counter:010}", LockMode::Exclusive.name_prefix(7))
+        format!("{}{counter:010}", LockMode::Exclusive.name_prefix(7, 1))
     }
 
     fn shared(counter: u32) -> String {
-        format!("{}{counter:010}", LockMode::Shared.name_prefix(9))
+        format!("{}{counter:010}", LockMode::Shared.name_prefix(9, 1))
     }
 
     fn blocker_counters(names: &[String], own: &str, limit: usize) -> Option<Vec<u32>> {
@@ -144,6 +181,18 @@ mod tests {
         let names = [exclusive(1), exclusive(2), exclusive(3), exclusive(4)];
         assert_eq!(blocker_counters(&names, &names[1], 2), Some(vec![]));
         assert_eq!(blocker_counters(&names, &names[3], 2), Some(vec![2, 3]));
+    }
+
+    #[test]
+    fn shared_contenders_with_a_limit_count_each_other_and_wait_for_exclusive_ones() {
+        let two = |counter| format!("{}{counter:010}", LockMode::Shared.name_prefix(5, 2));
+        let names = [two(1), shared(2), two(3), two(4), shared(5), exclusive(6), two(7)];
+        let expected = [vec![], vec![], vec![], vec![1, 3], vec![], vec![5], vec![6]];
+        for (name, expected) in names.iter().zip(&expected) {
+            assert_eq!(blocker_counters(&names, name, 1).as_ref(), Some(expected), "{name}");
+        }
+        let holding = holding(&queue(names.iter().map(String::as_str)));
+        assert_eq!(holding, expected.map(|blockers| blockers.is_empty()));
     }
 
     #[test]

@@ -115,7 +115,8 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
         LockQueue { service, events, path, identifier, limit: 1, is_container: false }
     }
 
-    /// Allows `limit` exclusive holders at once instead of one.
+    /// Allows `limit` exclusive holders at once instead of one. Above 1, it also lets a shared contender
+    /// wait while that many shared ones with a limit precede it.
     pub fn with_limit(self, limit: usize) -> LockQueue<S> {
         LockQueue { limit, ..self }
     }
@@ -216,7 +217,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
         &self,
         mode: LockMode,
     ) -> Entering<impl Future<Output = Result<LockTicket, Error>> + Send + use<S>> {
-        let prefix = mode.name_prefix(random_id());
+        let prefix = mode.name_prefix(random_id(), self.limit);
         Entering {
             created: self.create(&prefix, mode),
             cleanup: self.abandon_on_drop(&prefix),

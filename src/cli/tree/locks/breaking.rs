@@ -53,9 +53,8 @@ pub async fn holders(client: &Client, lock: &str) -> Result<Holders, Error> {
     let mut candidates = Vec::new();
     for (listing, queue) in listings {
         let (names, _) = if_exists(listing.await)?.unwrap_or_default();
-        let (contenders, holders) = in_order(names.iter());
-        candidates
-            .extend(contenders.iter().take(holders).map(|holder| path::join(&queue, holder.name)));
+        let holders = in_order(names.iter()).into_iter().filter(|(_, holds)| *holds);
+        candidates.extend(holders.map(|(holder, _)| path::join(&queue, holder.name)));
     }
     candidates.push(path::join(lock, HOLDER));
     // Without a mount's mark, an ephemeral znode may as well be the registration of a service.

@@ -21,7 +21,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
         may_be_missing: bool,
     ) -> (Entering<impl Future<Output = Result<LockTicket, Error>> + Send + use<S>>, FirstListing)
     {
-        let prefix = mode.name_prefix(random_id());
+        let prefix = mode.name_prefix(random_id(), self.limit);
         let created = self.create(&prefix, mode);
         let mut names = self.names();
         let parent = if may_be_missing { path::parent(&self.path) } else { None };
