@@ -23,6 +23,8 @@ pub mod metadata;
 #[doc(hidden)]
 pub mod mount_report;
 #[doc(hidden)]
+pub mod mount_request;
+#[doc(hidden)]
 pub mod own_access;
 #[doc(hidden)]
 pub mod program;

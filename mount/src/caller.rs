@@ -161,6 +161,11 @@ impl Caller {
         status_of(self.thread).map_or(NO_PROCESS, |status| status.tgid as RawPid)
     }
 
+    /// Returns the PID of the caller's parent, or 0 if it is unknown.
+    pub(crate) fn parent(&self) -> RawPid {
+        status_of(self.thread).map_or(NO_PROCESS, |status| status.ppid as RawPid)
+    }
+
     /// Returns the name of the calling program.
     pub(crate) fn command(&self) -> String {
         read_proc(self.thread, "comm").unwrap_or_default().trim_end().to_string()

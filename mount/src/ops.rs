@@ -45,6 +45,7 @@ use cacheable::mkdir_race::Misses;
 use directories::Listings;
 use estale::retries::EstaleRetries;
 use locking::pitfalls::OpenedDirectories;
+use locking::requests::LongAnswers;
 
 /// A ZooKeeper tree as a file system: the state that all FUSE operations share.
 pub struct Filesystem {
@@ -67,6 +68,7 @@ pub struct Filesystem {
     misses: Misses,
     estale_retries: EstaleRetries,
     opened_directories: OpenedDirectories,
+    long_answers: LongAnswers,
 }
 
 impl Filesystem {
@@ -119,6 +121,7 @@ impl Filesystem {
             misses: Misses::default(),
             estale_retries: EstaleRetries::default(),
             opened_directories: OpenedDirectories::default(),
+            long_answers: LongAnswers::default(),
             reads: tree.accepting_stale(),
             reader: Reader::new(tree.clone(), cache.clone()),
             prefetcher,

@@ -1,13 +1,9 @@
 //! How a lock is taken from a job of `znode` without a second job starting beside it: whoever takes
 //! the lock away waits, and a clean release needs no pause.
 //!
-//! `znode fs flock` checks its lock by reading the locked file at [`CHECK_OFFSET`]. The mount fails
-//! that read with `ESTALE` if the lock is lost, and with `ENOTCONN` from the moment it begins to stop.
+//! `znode fs flock` learns of a loss or a stop from the mount, with `mount_request::check_lock`.
 
 use std::time::Duration;
-
-/// Past the end of every file.
-pub const CHECK_OFFSET: u64 = 1 << 40;
 
 /// How often a holder checks its lock.
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(200);

@@ -15,6 +15,7 @@ use crate::caller::processes::Opening;
 use crate::failure::{Result, require};
 use crate::kernel::mutex::{Mutex, MutexGuard, order};
 use crate::kernel::{InodeNo, RawPid, ThreadId};
+use crate::locks::queues::LockTerms;
 use crate::locks::registry::Fence;
 use crate::metadata::Times;
 
@@ -37,6 +38,8 @@ pub(crate) struct FileHandle {
     /// The session that owned the znode when it was opened, if it was ephemeral.
     pub(super) owner: Option<SessionId>,
     pub(super) lock: Mutex<Option<LockMark>, order::FileLock>,
+    #[serde(default)]
+    pub(crate) lock_terms: Mutex<Option<LockTerms>>,
     pub(super) fences: Mutex<Fences, order::FileFences>,
     pub(super) times: Mutex<Option<PendingTimes>>,
     pub(super) is_limit_logged: AtomicBool,
@@ -61,6 +64,7 @@ impl FileHandle {
             emptied: AtomicU64::new(0),
             owner,
             lock: Mutex::default(),
+            lock_terms: Mutex::default(),
             fences: Mutex::default(),
             is_limit_logged: AtomicBool::new(false),
             logged_loss: Mutex::default(),

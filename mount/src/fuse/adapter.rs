@@ -17,6 +17,7 @@ use fuser::{
     ReplyWrite, ReplyXattr, Request, RequestId, SecurityContext, SetAttr, WriteFlags, XattrFlags,
 };
 use tokio::runtime::Handle;
+use znodefs::mount_request::Question;
 use znodefs::recipe::LockMode;
 
 use super::call::Call;
@@ -507,16 +508,19 @@ impl fuser::Filesystem for Adapter {
 
     fn ioctl(
         &self,
-        _: &Request,
-        _: INodeNo,
-        _: FileHandle,
+        request: &Request,
+        inode: INodeNo,
+        handle: FileHandle,
         _: IoctlFlags,
-        _command: u32,
-        _data: &[u8],
+        command: u32,
+        data: &[u8],
         _size: u32,
         reply: ReplyIoctl,
     ) {
-        reply.error(Errno::ENOTTY);
+        let Some(question) = Question::decode(command, data) else {
+            return reply.error(Errno::ENOTTY);
+        };
+        self.start(request, inode, Call::Ask(HandleNo(handle.0), question), Reply::Ioctl(reply));
     }
 
     fn fallocate(

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::FileAttr;
+use znodefs::mount_request::Question;
 
 use crate::cache::listing::DirectoryEntry;
 use crate::kernel::{HandleNo, InodeNo, RequestId};
@@ -55,6 +56,7 @@ pub(crate) enum Call {
     TestLock(LockRequest),
     Lock { id: RequestId, request: LockRequest },
     Unlock(LockKey, HandleNo, Range),
+    Ask(HandleNo, Question),
 }
 
 impl Call {
@@ -83,7 +85,7 @@ impl Call {
             Call::Flush(..) | Call::Fsync(_) | Call::Release(_) | Call::Statfs => None,
             Call::OpenDirectory(_) | Call::ReadDirectory { .. } | Call::FsyncDirectory => None,
             Call::ReleaseDirectory(_) | Call::GetXattr(_) | Call::ListXattr => None,
-            Call::TestLock(_) | Call::Lock { .. } | Call::Unlock(..) => None,
+            Call::TestLock(_) | Call::Lock { .. } | Call::Unlock(..) | Call::Ask(..) => None,
         }
     }
 
@@ -119,7 +121,7 @@ impl Call {
             Call::Read { .. } | Call::Write { .. } | Call::Allocate => true,
             Call::Flush(..) | Call::Fsync(_) | Call::Release(_) => true,
             Call::ReadDirectory { .. } | Call::FsyncDirectory | Call::ReleaseDirectory(_) => true,
-            Call::TestLock(_) | Call::Lock { .. } | Call::Unlock(..) => true,
+            Call::TestLock(_) | Call::Lock { .. } | Call::Unlock(..) | Call::Ask(..) => true,
             _ => false,
         }
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use fuser::{
     Errno, FileHandle, FopenFlags, Generation, LockType, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite,
-    ReplyXattr,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyOpen, ReplyStatfs,
+    ReplyWrite, ReplyXattr,
 };
 use znodefs::recipe::LockMode;
 
@@ -35,6 +35,7 @@ pub(super) enum Reply {
     /// the length.
     Xattr(ReplyXattr, u32),
     Lock(ReplyLock, Range),
+    Ioctl(ReplyIoctl),
     /// Nothing to send: the predecessor has already replied to this request.
     Sent,
     /// A reply without a body to a request that the predecessor has read. It is written straight to
@@ -67,6 +68,7 @@ impl Reply {
                 reply.attr(&kept, &attributes)
             }
             (Reply::Data(reply), Answer::Data(data)) => reply.data(&data),
+            (Reply::Ioctl(reply), Answer::Data(data)) => reply.ioctl(0, &data),
             (Reply::Xattr(reply, size), Answer::Data(value)) => match size as usize {
                 0 => reply.size(value.len() as u32),
                 size if size < value.len() => reply.error(Errno::ERANGE),
@@ -136,6 +138,7 @@ impl Reply {
             Reply::Statfs(reply) => reply.error(errno),
             Reply::Xattr(reply, _) => reply.error(errno),
             Reply::Lock(reply, _) => reply.error(errno),
+            Reply::Ioctl(reply) => reply.error(errno),
             Reply::Inherited { device, id } => send_status(&device, id, errno.code()),
         }
     }

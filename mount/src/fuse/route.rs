@@ -487,6 +487,10 @@ async fn answer_from_tree(
         Call::Unlock(key, handle, range) => {
             Box::pin(locking::unlock(fs, caller, *key, *handle, *range)).await.map(done)
         }
+        Call::Ask(handle, question) => {
+            let reply = Box::pin(locking::requests::answer(fs, caller, inode, *handle, question));
+            reply.await.map(Answer::Data)
+        }
     }
 }
 

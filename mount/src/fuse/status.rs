@@ -23,6 +23,7 @@ use crate::ops::access::want;
 use crate::ops::cacheable::{LookupOutcome, Validity};
 use crate::ops::directories::ListingValidity;
 use crate::ops::files::Opened;
+use crate::ops::locking::requests;
 use crate::ops::lookup::LookupReply;
 use crate::tree::stale::{Link, Staleness};
 
@@ -166,6 +167,7 @@ impl Status {
                 }
                 Answer::Done
             }
+            Call::Ask(_, question) => Answer::Data(requests::answer_in_status(fs, question)?),
             Call::ListXattr => Answer::Data(Bytes::new()),
             Call::Flush(..)
             | Call::Fsync(_)

@@ -60,6 +60,15 @@ pub struct LockRequest {
     pub is_flock: bool,
 }
 
+/// What `znode fs flock` has asked for the locks of an open file.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LockTerms {
+    /// `PID:PROGRAM`.
+    pub who: String,
+    /// Applies to a shared lock, if it exceeds 1.
+    pub limit: usize,
+}
+
 /// A conflicting lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Obstacle {
@@ -137,7 +146,12 @@ impl Queues {
     /// `EAGAIN` if another owner holds a lock and the request does not wait, `EINTR` if the waiting
     /// thread got a signal, `ESTALE` if the lock was lost during a downgrade, or the error
     /// of the servers.
-    pub(crate) async fn lock(&self, znode_path: &str, waiter: Waiter) -> Result<()> {
+    pub(crate) async fn lock(
+        &self,
+        znode_path: &str,
+        waiter: Waiter,
+        terms: Option<LockTerms>,
+    ) -> Result<()> {
         let LockRequest { key, range, mode, process, .. } = waiter.request;
         let plan = self.table().plan(key, range, mode);
         let shared_before = match plan {
@@ -152,7 +166,13 @@ impl Queues {
             LockPlan::Upgrade(held) => Some(held),
         };
 
-        let queue = self.queue_of(znode_path, process).await;
+        let queue = match terms {
+            Some(LockTerms { who, limit }) if mode == LockMode::Shared => {
+                self.queue(znode_path, &who).with_limit(limit)
+            }
+            Some(LockTerms { who, .. }) => self.queue(znode_path, &who),
+            None => self.queue_of(znode_path, process).await,
+        };
         let granted = self.acquire(queue.clone(), waiter, shared_before).await?;
 
         let contender = granted.clone();

@@ -3,7 +3,8 @@
 
 use fuser::Errno;
 use znodefs::client::Operations;
-use znodefs::program::handover::{CHECK_OFFSET, HANDOVER_DELAY};
+use znodefs::mount_request::CHECK_OFFSET;
+use znodefs::program::handover::HANDOVER_DELAY;
 
 use super::Locks;
 use super::registry::LockId;

@@ -339,9 +339,19 @@ impl Access {
 
     /// Checks a caller's access against the permission bits.
     pub(super) async fn check(&self, caller: Caller, inode: &Inode, wanted: u16) -> Result<()> {
-        let acl = &inode.znode.acl;
-        let is_directory = inode.shape.is_directory();
-        let Ownership { uid, gid, permissions } = self.shown(inode.shape, &Metadata::of(acl), acl);
+        self.check_acl(caller, inode.shape, &inode.znode.acl, wanted).await
+    }
+
+    /// Like [`Access::check`], for a znode that need not have an inode.
+    pub(super) async fn check_acl(
+        &self,
+        caller: Caller,
+        shape: Shape,
+        acl: &[Acl],
+        wanted: u16,
+    ) -> Result<()> {
+        let is_directory = shape.is_directory();
+        let Ownership { uid, gid, permissions } = self.shown(shape, &Metadata::of(acl), acl);
         // Only the ACL restricts root. Root may also execute a file that any user may execute.
         let of_root = self.identities.rights(acl).mode(is_directory) >> 6
             | u16::from(permissions & 0o111 != 0);

@@ -3,6 +3,7 @@
 
 pub(crate) mod events;
 pub(crate) mod pitfalls;
+pub(crate) mod requests;
 
 use std::sync::Arc;
 
@@ -62,7 +63,8 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
     // the open file.
     let needs_owner = is_new && !request.is_flock;
     let owner = async { if needs_owner { owning_process(fs, caller).await } else { None } };
-    let (granted, owner) = tokio::join!(biased; fs.locks.queues.lock(&path, waiter), owner);
+    let terms = file.lock_terms.lock().clone();
+    let (granted, owner) = tokio::join!(biased; fs.locks.queues.lock(&path, waiter, terms), owner);
     if granted.is_err() && !fs.locks.queues.table().holds(key) {
         // A failed upgrade to an exclusive lock has already released the shared lock.
         if converted.as_ref().is_some_and(|fence| !is_lost(fence)) {

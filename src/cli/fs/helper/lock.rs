@@ -1,11 +1,10 @@
 //! Takes the lock of flock(2), and keeps confirming it. Start with [`hold`].
 //!
-//! A confirmation is two calls. `F_GETLK` makes the mount ask the leader. A read past the end then
-//! fails with `ESTALE` unless the session that got the answer still holds the lock. Neither raises an
-//! event. `fsync` would not do: the kernel serializes it, it asks no server about a removed file,
-//! and it commits what the job has half written.
+//! A confirmation is two requests: [`ask_leader`], and then [`check_lock`], which fails unless the session
+//! that got the answer still holds the lock. `fsync` would not do: the kernel serializes it, it asks no
+//! server about a removed file, and it commits what the job has half written.
 //!
-//! The read alone, every [`CHECK_INTERVAL`], detects `znode locks --break` and a stop of the mount.
+//! The check alone, every [`CHECK_INTERVAL`], detects `znode locks --break` and a stop of the mount.
 //! All results go to the job's keeper, so that they arrive while `znode` is stopped or dying.
 
 use std::fs::File;
@@ -19,11 +18,11 @@ use std::thread::{sleep, spawn};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::fcntl::{FcntlArg, fcntl};
 use nix::unistd::{AccessFlags, access};
 use rustix::fs::FlockOperation;
 use rustix::net::RecvFlags;
-use znodefs::program::handover::{CHECK_INTERVAL, CHECK_OFFSET};
+use znodefs::mount_request::{ask_leader, check_lock};
+use znodefs::program::handover::CHECK_INTERVAL;
 use znodefs::recipe::boot_time;
 use znodefs::recipe::lease::Lease;
 
@@ -233,7 +232,7 @@ impl Lock {
     }
 
     fn check(&self) -> Result<()> {
-        self.file.read_at(&mut [0], CHECK_OFFSET).map(drop).to("confirm the lock")
+        check_lock(&self.file).to("confirm the lock")
     }
 
     /// Returns the reason if the lock is lost for certain.
@@ -282,15 +281,4 @@ impl Lock {
         file.set_len(length as u64).to(ACTION)?;
         file.sync_all().to(ACTION)
     }
-}
-
-fn ask_leader(file: &File) -> nix::Result<()> {
-    let mut lock = libc::flock {
-        l_type: libc::F_WRLCK as libc::c_short,
-        l_whence: libc::SEEK_SET as libc::c_short,
-        l_start: 0,
-        l_len: 0,
-        l_pid: 0,
-    };
-    fcntl(file, FcntlArg::F_GETLK(&mut lock)).map(drop)
 }

@@ -16,6 +16,7 @@ use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::sys::stat::{Mode, umask};
 use znodefs::file_view::{names, suffix};
+use znodefs::mount_request;
 
 use super::place::Directory;
 use super::{Context, Error, Result};
@@ -113,7 +114,7 @@ impl Target {
         // Catches up, or a `chmod` that another host has just made could be undone.
         match File::open(self.directory.path()).to("open the directory") {
             Err(error) if error.is(Errno::EACCES) => {}
-            directory => directory?.sync_data().to("catch up")?,
+            directory => mount_request::catch_up(&directory?).to("catch up")?,
         }
         match Metadata::newest(path) {
             Err(error) if error.is(Errno::ENOENT) => Ok(None),

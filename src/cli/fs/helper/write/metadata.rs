@@ -7,7 +7,8 @@ use std::path::Path;
 
 use nix::unistd::getegid;
 use rustix::buffer::spare_capacity;
-use rustix::fs::{AtFlags, CWD, StatxFlags, XattrFlags, lgetxattr, llistxattr, lsetxattr, statx};
+use rustix::fs::{XattrFlags, lgetxattr, llistxattr, lsetxattr};
+use znodefs::mount_request;
 
 use crate::cli::fs::helper::{Context, Error, Result};
 
@@ -42,13 +43,9 @@ impl Metadata {
         })
     }
 
-    /// Like [`Metadata::of`], from the servers. Apache ZooKeeper reports no change of an ACL, so the
-    /// caches of the mount and the kernel can have an old mode.
+    /// Like [`Metadata::of`], from the servers.
     pub fn newest(path: &Path) -> Result<Metadata> {
-        // The mount reads the ACL again for this call, which the two flags make fail.
-        let _ = lsetxattr(path, c"user.none", b"", XattrFlags::CREATE | XattrFlags::REPLACE);
-        let flags = AtFlags::STATX_FORCE_SYNC | AtFlags::SYMLINK_NOFOLLOW;
-        let _ = statx(CWD, path, flags, StatxFlags::MODE);
+        mount_request::refresh(path);
         Metadata::of(path)
     }
 
