@@ -12,12 +12,17 @@ pub fn is_of_dead_mount(errno: Errno) -> bool {
 }
 
 /// The kernel escapes spaces, tabs, newlines and backslashes as three octal digits.
-pub fn unescape(word: &str) -> String {
-    let mut parts = word.split('\\');
-    let mut text = parts.next().unwrap_or_default().to_owned();
+pub fn unescape_bytes(word: &[u8]) -> Vec<u8> {
+    let mut parts = word.split(|byte| *byte == b'\\');
+    let mut bytes = parts.next().unwrap_or_default().to_vec();
     for (digits, rest) in parts.filter_map(|part| part.split_at_checked(3)) {
-        text.extend(u8::from_str_radix(digits, 8).map(char::from));
-        text.push_str(rest);
+        bytes.extend(u8::from_str_radix(&String::from_utf8_lossy(digits), 8));
+        bytes.extend(rest);
     }
-    text
+    bytes
+}
+
+/// Like [`unescape_bytes`], for text.
+pub fn unescape(word: &str) -> String {
+    String::from_utf8_lossy(&unescape_bytes(word.as_bytes())).into_owned()
 }

@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use nix::sys::signal::Signal;
@@ -17,6 +18,9 @@ use crate::cli::fs::helper;
 use crate::cli::fs::link::Connection;
 use crate::cli::supervise::child::ChildExit;
 use crate::cli::supervise::signals::{self, Signals};
+
+/// Extra time for a last answer: after the deadline of `-w`, and for a release.
+const ANSWER_GRACE: Duration = Duration::from_secs(2);
 
 /// Lock, write and watch files on a mount, safely through outages
 ///
@@ -68,6 +72,27 @@ impl FsCommand {
     }
 }
 
+enum Answer<T> {
+    Reply(T),
+    Failed(String),
+    Interrupted(Signal),
+    /// The time is up.
+    None,
+}
+
+/// Waits for a reply of the helper.
+async fn within<T>(
+    limit: Duration,
+    reply: impl Future<Output = Result<T, String>>,
+    signals: &mut Signals,
+) -> Answer<T> {
+    tokio::select! {
+        reply = reply => reply.map_or_else(Answer::Failed, Answer::Reply),
+        signal = signals.next_terminating() => Answer::Interrupted(signal),
+        () = tokio::time::sleep(limit) => Answer::None,
+    }
+}
+
 /// Rejects a final slash, which resolving the path would drop.
 fn file_parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| {
@@ -81,8 +106,16 @@ fn file_parser() -> impl TypedValueParser<Value = PathBuf> {
 /// Returns a path that stays valid when the mount of the working directory restarts. Makes no call
 /// on the mount.
 fn absolute(path: &Path) -> Result<OsString, Failure> {
-    let absolute = std::path::absolute(path)
+    let mut absolute = std::path::absolute(path)
         .map_err(|error| failed(path, format!("cannot find the working directory: {error}")))?;
+    // In the helper, these would lead to its own directories.
+    for (name, entry) in [("/proc/self", "."), ("/proc/thread-self", "."), ("/dev/fd", "fd")] {
+        if let Ok(rest) = absolute.strip_prefix(name)
+            && let Ok(process) = std::fs::read_link("/proc/self")
+        {
+            absolute = Path::new("/proc").join(process).join(entry).join(rest);
+        }
+    }
     if absolute.as_os_str().len() >= libc::PATH_MAX as usize {
         return Err(failed(path, "path too long"));
     }

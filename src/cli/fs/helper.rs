@@ -11,17 +11,14 @@ mod write;
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::Path;
 
 use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{Pid, getppid};
-use rustix::net::RecvFlags;
 use znodefs::program::mount_table::is_of_dead_mount;
 
-use super::link::{HELPER, Reply, Request};
-use crate::cli::supervise::channel;
+use super::link::{HELPER, Replier, Request, next_request};
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -63,6 +60,7 @@ fn describe(errno: Errno) -> &'static str {
         Errno::ESTALE => {
             "Stale file handle (the caller may have lost a lock: see @status/problems)"
         }
+        Errno::ENOTTY => "the mount is older than this znode (restart the mount)",
         _ if has_ended(errno) => "the mount has ended",
         _ => errno.desc(),
     }
@@ -87,45 +85,38 @@ pub fn main() {
     HELPER.enter();
     pass_signals_to(parent);
 
-    while let Ok((request, file)) = channel::receive(io::stdin(), RecvFlags::empty()) {
-        if !matches!(request, Request::Lock(_) | Request::Record | Request::Unlock) {
+    while let Some(((request, file), socket)) = next_request() {
+        if !matches!(request, Request::Lock(_) | Request::Record(_) | Request::Unlock(_)) {
             // An orphan would no longer be fenced with the caller.
             let _ = prctl::set_pdeathsig(Signal::SIGKILL);
         }
-        std::thread::spawn(move || {
-            reply(&serve(request, file).unwrap_or_else(|error| Reply::Failed(error.to_string())));
-        });
+        std::thread::spawn(move || serve(request, file, socket));
     }
     lock::wait_for_keeper();
 }
 
-/// Returns the last reply to a request.
-fn serve(request: Request, file: Option<OwnedFd>) -> Result<Reply> {
+fn serve(request: Request, file: Option<OwnedFd>, socket: OwnedFd) {
+    let file = file.ok_or(Errno::EBADF).to("receive a descriptor");
     match request {
         Request::Lock(request) => {
-            return lock::hold(&request, file.ok_or(Errno::EBADF).to("receive a socket")?);
+            Replier::serve(request, socket, |lock, replier| lock::hold(&lock, file?, replier));
         }
-        Request::Record => return lock::record(),
-        Request::Unlock => lock::release()?,
-        Request::Check(path) => write::check(Path::new(&path))?,
-        Request::Store(path) => {
-            let value = file.ok_or(Errno::EBADF).to("receive the value")?;
-            write::store(Path::new(&path), &value.into())?;
+        Request::Record(request) => Replier::serve(request, socket, |_, _| lock::record()),
+        Request::Unlock(request) => Replier::serve(request, socket, |_, _| lock::release()),
+        Request::Check(request) => {
+            Replier::serve(request, socket, |check, _| write::check(check.0.as_ref()));
         }
-        Request::Watch { path, is_recursive } => {
-            return Err(watch::follow(Path::new(&path), is_recursive));
+        Request::Store(request) => {
+            Replier::serve(request, socket, |store, _| {
+                write::store(store.0.as_ref(), &file?.into())
+            });
         }
-        Request::Look => watch::wait_for_look(),
+        Request::Watch(request) => Replier::serve(request, socket, watch::follow),
     }
-    Ok(Reply::Done)
 }
 
-fn reply(message: &Reply) {
-    channel::send(io::stdin(), message, None);
-}
-
-/// systemd sends SIGTERM to every process of a service, and `znode locks` shows this one's PID. In
-/// both cases the lock must last until the job has handled the signal.
+/// systemd sends SIGTERM to every process of a service, and a mount of 0.11 names this one as the
+/// holder. In both cases the lock must last until the job has handled the signal.
 fn pass_signals_to(parent: Pid) {
     let signals =
         SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT]);

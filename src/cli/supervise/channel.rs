@@ -77,18 +77,38 @@ pub fn receive<T: DeserializeOwned>(socket: impl AsFd, flags: RecvFlags) -> io::
     Ok((serde_json::from_slice(&bytes[..length])?, file))
 }
 
+/// A socket on which a task can wait.
+pub struct Socket(AsyncFd<OwnedFd>);
+
+impl Socket {
+    /// Also returns the other end.
+    pub fn pair() -> io::Result<(Socket, OwnedFd)> {
+        let (ours, theirs) = pair()?;
+        // SAFETY: the descriptor is owned, and is never replaced.
+        Ok((Socket(unsafe { AsyncFd::register(ours) }?), theirs))
+    }
+
+    pub fn send(&self, message: &impl Serialize, file: Option<BorrowedFd<'_>>) {
+        send(&self.0, message, file);
+    }
+
+    /// Returns the next message; `None` if the other side has ended. Cancel-safe.
+    pub async fn receive<T: DeserializeOwned>(&self) -> Option<Packet<T>> {
+        let receive = |socket: &OwnedFd| receive(socket, RecvFlags::DONTWAIT);
+        self.0.async_io(Interest::READABLE, receive).await.ok()
+    }
+}
+
 /// A child process and the socket to it. Dropping it closes the socket.
 pub struct Peer {
-    socket: AsyncFd<OwnedFd>,
+    pub socket: Socket,
     pid: Pid,
 }
 
 impl Peer {
     /// `spawn` gets the other end of the socket.
     pub fn start(spawn: impl FnOnce(OwnedFd) -> io::Result<Pid>) -> io::Result<Peer> {
-        let (ours, theirs) = pair()?;
-        // SAFETY: the descriptor is owned, and is never replaced.
-        let socket = unsafe { AsyncFd::register(ours) }?;
+        let (socket, theirs) = Socket::pair()?;
         Ok(Peer { socket, pid: spawn(theirs)? })
     }
 
@@ -96,25 +116,15 @@ impl Peer {
         self.pid
     }
 
-    pub fn send(&self, message: &impl Serialize, file: Option<BorrowedFd<'_>>) {
-        send(&self.socket, message, file);
-    }
-
-    /// Returns the next message; `None` if the process has ended. Cancel-safe.
-    pub async fn receive<T: DeserializeOwned>(&self) -> Option<Packet<T>> {
-        let receive = |socket: &OwnedFd| receive(socket, RecvFlags::DONTWAIT);
-        self.socket.async_io(Interest::READABLE, receive).await.ok()
-    }
-
     pub fn receive_blocking<T: DeserializeOwned>(&self) -> Option<T> {
-        receive(&self.socket, RecvFlags::empty()).ok().map(|(message, _)| message)
+        receive(&self.socket.0, RecvFlags::empty()).ok().map(|(message, _)| message)
     }
 }
 
 impl Drop for Peer {
     /// Waits briefly for the exit, so that the process keeps no mount busy when `znode` returns.
     fn drop(&mut self) {
-        let _ = shutdown(self.socket.as_raw_fd(), Shutdown::Both);
+        let _ = shutdown(self.socket.0.as_raw_fd(), Shutdown::Both);
         for _ in 0..EXIT_TIMEOUT.as_micros() / EXIT_POLL_INTERVAL.as_micros() {
             // An error means that it was reaped with the orphans of a job.
             if waitpid(self.pid, Some(WaitPidFlag::WNOHANG)) != Ok(WaitStatus::StillAlive) {

@@ -193,7 +193,7 @@ impl ChildCommand {
             let is_orphaned = self.stage == Stage::Orphaned;
             let tell_at = if let Stage::Outlived { tell_at } = self.stage { tell_at } else { None };
             tokio::select! {
-                packet = self.keeper.receive(), if !is_orphaned => {
+                packet = self.keeper.socket.receive(), if !is_orphaned => {
                     self.handle(packet.map(|(report, _)| report))?;
                 }
                 signal = signals.next() => self.pass_on(signal),
@@ -215,7 +215,7 @@ impl ChildCommand {
     }
 
     fn order(&self, order: &Order) {
-        self.keeper.send(order, None);
+        self.keeper.socket.send(order, None);
     }
 
     fn say(&self, message: &str) {

@@ -57,6 +57,85 @@ fn subdirectories_are_watched_on_request(hosts: &mut Hosts) {
     }
 }
 
+fn links_in_a_directory_and_names_with_a_suffix_are_followed(hosts: &mut Hosts) {
+    hosts.sh("mkdir enabled available members; echo first > available/site").ok();
+    hosts.sh("cd enabled; ln -s ../available/site; ln -s /dev/null off; ln -s loop loop").ok();
+    let mut watcher =
+        hosts.start("exec znode fs watch enabled sh -c 'cat enabled/* 2>&-; echo run'");
+    watcher.wait_for("first");
+    for (script, line) in [
+        ("echo second > available/site", "second"),
+        ("znode fs write available/site echo third", "third"),
+        ("mkdir v2; echo fourth > v2/site; mv available old; ln -s v2 available", "fourth"),
+        ("echo fifth > v2/site", "fifth"),
+        ("echo added > v2/a; ln -s ../v2/a ../v2/b enabled", "added"),
+        ("echo arrived > v2/b", "arrived"),
+    ] {
+        change(hosts, &watcher, script, line);
+    }
+
+    let script = "exec znode fs watch members/web1@eph sh -c 'cat members/web1@eph || echo none'";
+    let member = hosts.start(script);
+    member.wait_for("none");
+    change(hosts, &member, "echo up > members/web1@eph", "up");
+    change(hosts, &member, "echo busy > members/web1@eph", "busy");
+
+    pause(QUIET_TIME);
+    let before = watcher.process().log_text();
+    hosts.remote("echo unrelated | tee v2/other old/site > /dev/null");
+    pause(QUIET_TIME);
+    assert_eq!(watcher.process().log_text(), before);
+}
+
+#[test]
+fn a_new_directory_costs_only_itself() {
+    let server = Znoded::start();
+    let hosts = Hosts::of(&server.address(), "soft");
+    hosts.sh("mkdir app; mkdir app/{1..30}; echo first > app/f").ok();
+    let mut watcher = hosts.start("exec znode fs watch -r app sh -c 'cat app/f app/new/f 2>&-; :'");
+    watcher.wait_for("first");
+    let helper = helper_of(&mut watcher);
+    let shell = hosts.here.shell().user(nix::unistd::geteuid().as_raw());
+    let watches = || shell.sh(&format!("grep -hs ^inotify /proc/{helper}/fdinfo/* || :")).ok();
+    let opens = hosts.start("exec inotifywait -m -e open --format opened app/7 2>&1");
+    opens.wait_for("Watches established.");
+    let before = watches().lines().count();
+
+    change(&hosts, &watcher, "mkdir app/new; echo second > app/new/f", "second");
+    change(&hosts, &watcher, "echo third > app/new/f", "third");
+    assert_eq!(watches().lines().count(), before + 1);
+    change(&hosts, &watcher, "mv app/new outside; echo fourth > app/f", "fourth");
+    assert_eq!(watches().lines().count(), before);
+    assert!(!opens.has_said("opened"), "another directory was listed again");
+}
+
+#[test]
+fn a_closed_directory_is_watched_once_it_opens() {
+    let server = Znoded::start();
+    let hosts = Hosts::of(&server.address(), "soft");
+    hosts.remote("mkdir -p app/a/b; echo first > app/a/b/f; chmod 0 app/a");
+    hosts.sh("true").ok();
+    let watcher = hosts.start("exec znode fs watch -r app sh -c 'cat app/a/b/f 2>&- || echo none'");
+    watcher.wait_for("none");
+    change(&hosts, &watcher, "chmod 755 app/a", "first");
+    change(&hosts, &watcher, "echo second > app/a/b/f", "second");
+}
+
+#[test]
+fn a_path_that_is_too_long_is_reported_once_and_the_rest_is_watched() {
+    let server = Znoded::start();
+    let hosts = Hosts::of(&server.address(), "soft");
+    hosts.sh("mkdir app; echo first > app/f").ok();
+    let mut watcher = hosts.start("exec znode fs watch -r app cat app/f");
+    watcher.wait_for("first");
+    let deep = vec!["d".repeat(250); 18].join("/");
+    hosts.remote(&format!("znode -s $SERVER create -p /app/{deep}/f x"));
+    watcher.process().wait_for_log("path too long");
+    change(&hosts, &watcher, "mv app old; mv old app; echo second > app/f", "second");
+    change(&hosts, &watcher, "echo third > app/f", "third");
+    assert_eq!(watcher.process().log_text().matches("too long").count(), 1);
+}
+
 fn reading_and_other_files_start_no_run(hosts: &mut Hosts) {
     hosts.sh("mkdir -p app/inner; echo value > app/f").ok();
     let watchers =
@@ -222,6 +301,7 @@ soft_and_hard![
     a_path_is_followed_through_replacements,
     the_command_follows_a_replaced_working_directory,
     subdirectories_are_watched_on_request,
+    links_in_a_directory_and_names_with_a_suffix_are_followed,
     reading_and_other_files_start_no_run,
     changes_during_a_run_cause_one_more,
     a_failed_run_is_repeated_with_back_off,

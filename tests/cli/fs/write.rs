@@ -44,6 +44,46 @@ fn an_empty_input_replaces_no_value() {
     }
 }
 
+#[test]
+fn an_endless_input_is_refused_just_past_the_limit() {
+    let server = znodefs_tests::Znoded::start();
+    let hosts = Hosts::of(&server.address(), "soft,jute_maxbuffer=100000");
+    let script = "head -c 1000000 /dev/zero > ~/input; { znode fs write f; wc -c; } < ~/input";
+    let ran = hosts.sh(script);
+    assert!(ran.stderr.contains("too large: limit 98976 bytes"), "{}", ran.stderr);
+    assert_eq!(ran.stdout, format!("{}\n", 1_000_000 - 98_977));
+    hosts.sh("head -c 98976 ~/input | znode fs write f").ok();
+}
+
+#[test]
+fn a_path_leads_where_it_does_for_the_kernel() {
+    if !Feature::Root.is_available() {
+        return;
+    }
+    let server = znodefs_tests::Znoded::start();
+    let hosts = Hosts::of(&server.address(), "soft");
+    hosts.sh("mkdir other; echo ours > f; ln -s f other/link").ok();
+    let root = hosts.here.shell().user(0).variable("M", hosts.here.display());
+    // In another namespace, the same path shows another directory. A mountpoint there is not UTF-8.
+    let script = r#"exec unshare --mount bash -c 'cd; odd=$(printf "a \377"); mkdir "$odd" whole
+        mount --bind $M "$odd"; mount --bind $M whole; mount --bind $M/other $M
+        znode fs flock "$odd/lock" znode fs write "$odd/odd" echo odd; echo in; exec sleep 1000'"#;
+    let mut other = Background::in_shell(&root, script);
+    other.wait_for("in");
+    let root = root.variable("P", format!("/proc/{}", other.process().pid()));
+
+    root.sh("znode fs write $P/root$M/link echo theirs").ok();
+    root.sh("znode fs flock $P/cwd/whole/other/lock znode fs write /proc/self/cwd/g echo own").ok();
+    root.sh("exec 7< f; znode fs write /proc/$$/fd/7 echo no").says_only(1, &["link of /proc"]);
+    root.sh("znode fs write $P/cwd/f echo no").says_only(1, &["not on a znodefs mount"]);
+    assert_eq!(hosts.remote("cat f other/f g odd"), "ours\ntheirs\nown\nodd\n");
+
+    let watcher = Background::in_shell(&root, "exec znode fs watch $P/root$M/f cat $P/root$M/f");
+    watcher.wait_for("theirs");
+    hosts.remote("echo changed > new; mv -f new other/f");
+    watcher.wait_for("changed");
+}
+
 fn readers_never_see_a_part(hosts: &mut Hosts) {
     let read = "echo reading; until [ -e ~/go ]; do for n in 1 2 3; do
         size=$(set -o pipefail; cat f$n 2> /dev/null | wc -c) && echo $size; done; done | sort -u";

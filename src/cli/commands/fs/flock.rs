@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use znodefs::recipe::boot_time;
 
-use super::{End, absolute, failed, file_parser};
+use super::{ANSWER_GRACE, Answer, End, absolute, failed, file_parser, within};
 use crate::cli::arguments::parse_wait;
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::fs::keys;
-use crate::cli::fs::link::{Connection, LockRequest, Reply, Request};
+use crate::cli::fs::link::{Connection, Lock, LockReply, Record, RecordReply, Unlock};
 use crate::cli::supervise::child::{ChildCommand, CommandLine, EXIT_LOST, JobLock};
 use crate::cli::supervise::protocol::Extent;
 use crate::cli::supervise::signals::Signals;
@@ -22,8 +22,6 @@ use crate::cli::supervise::{channel, sleep_until};
 
 /// How long `-n` waits for the servers, which is enough for an election.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Extra time for the last answer: after the deadline of `-w`, and for the release.
-const ANSWER_GRACE: Duration = Duration::from_secs(2);
 
 /// Run a command while holding the lock of a file, and stop it if the lock is lost
 ///
@@ -140,7 +138,7 @@ impl FlockCommand {
         let max_wait = if self.nonblock { Some(Duration::ZERO) } else { self.wait };
         let path = absolute(&self.file)?;
         let job = self.job();
-        let request = LockRequest {
+        let request = Lock {
             is_program: runs(&job, Path::new(&path)),
             path,
             is_shared: self.shared,
@@ -148,7 +146,7 @@ impl FlockCommand {
             key: self.once.clone(),
         };
         let (sender, notices) = channel::pair().map_err(|error| failed(&self.file, error))?;
-        helper.send(&Request::Lock(request), Some(sender.as_fd()));
+        let replies = helper.ask(request, Some(sender.as_fd()));
         drop(sender);
 
         let limit =
@@ -159,30 +157,31 @@ impl FlockCommand {
             let packet = tokio::select! {
                 biased;
                 signal = signals.next_terminating() => return Ok(End::Signal(signal)),
-                packet = helper.receive() => packet,
+                packet = replies.next_with_file() => packet,
                 () = sleep_until(give_up_at) => {
                     return Err(failed(&self.file, "no answer from the mount or its servers"));
                 }
             };
-            match (packet, &mut child) {
-                ((Reply::Opened, Some(file)), _) => {
+            match (packet.map_err(|reason| failed(&self.file, reason))?, &mut child) {
+                ((LockReply::Opened, Some(file)), _) => {
                     // An earlier keeper must not pass for a process of the next job.
                     drop(child.take());
                     child = Some(self.prepare(&job, &notices, file)?);
                 }
-                ((Reply::Locked { session_timeout }, _), Some(child)) => {
+                ((LockReply::Locked { session_timeout }, _), Some(child)) => {
                     return self.run_job(helper, child, session_timeout, signals).await;
                 }
-                ((Reply::Done, _), _) => return Ok(End::Code(0)),
-                ((Reply::Conflict, _), _) => {
+                ((LockReply::Skipped, _), _) => return Ok(End::Code(0)),
+                ((LockReply::Conflict, _), _) => {
                     // cron would mail the message.
                     if std::io::stderr().is_terminal() || tracing::enabled!(tracing::Level::INFO) {
                         self.say("another process holds the lock ('znode locks' shows which)");
                     }
                     return Ok(End::Code(self.conflict_exit_code));
                 }
-                ((Reply::Failed(reason), _), _) => return Err(failed(&self.file, reason)),
-                _ => return Err(failed(&self.file, "cannot receive the locked file")),
+                ((LockReply::Opened, None), _) | ((LockReply::Locked { .. }, _), None) => {
+                    return Err(failed(&self.file, "cannot receive the locked file"));
+                }
             }
         }
     }
@@ -224,7 +223,7 @@ impl FlockCommand {
         };
         if !exit.is_abandoned {
             // If this fails, the lock ends with the file or the session.
-            ask(helper, &Request::Unlock, ANSWER_GRACE, signals).await;
+            within(ANSWER_GRACE, helper.ask(Unlock, None).next(), signals).await;
         }
         Ok(end)
     }
@@ -239,12 +238,12 @@ impl FlockCommand {
     ) -> Option<End> {
         let has_key = self.once.is_some();
         let limit = if has_key { session_timeout } else { ANSWER_GRACE };
-        let reason = match ask(helper, &Request::Record, limit, signals).await {
-            Answer::Done => return None,
+        let reason = match within(limit, helper.ask(Record, None).next(), signals).await {
+            Answer::Reply(RecordReply::Done) => return None,
             // The lease has covered the whole job.
             Answer::None if !has_key => return None,
             Answer::Interrupted(signal) => return Some(End::Signal(signal)),
-            Answer::Lost(reason) => {
+            Answer::Reply(RecordReply::Lost(reason)) => {
                 let consequence = if has_key { "; the key may not be recorded" } else { "" };
                 self.say(&format!("lock lost: {reason}{consequence}"));
                 return Some(End::Code(EXIT_LOST));
@@ -276,37 +275,4 @@ fn runs(job: &[OsString], file: &Path) -> bool {
             .is_some_and(is_file);
     }
     program.as_encoded_bytes().contains(&b'/') && is_file(program)
-}
-
-enum Answer {
-    Done,
-    Failed(String),
-    Lost(String),
-    Interrupted(Signal),
-    /// The time is up.
-    None,
-}
-
-async fn ask(
-    helper: &Connection,
-    request: &Request,
-    limit: Duration,
-    signals: &mut Signals,
-) -> Answer {
-    helper.send(request, None);
-    let answer = async {
-        loop {
-            match helper.receive().await {
-                (Reply::Done, _) => return Answer::Done,
-                (Reply::Failed(reason), _) => return Answer::Failed(reason),
-                (Reply::Lost(reason), _) => return Answer::Lost(reason),
-                _ => {}
-            }
-        }
-    };
-    tokio::select! {
-        answer = answer => answer,
-        signal = signals.next_terminating() => Answer::Interrupted(signal),
-        () = sleep(limit) => Answer::None,
-    }
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::{End, absolute, failed};
 use crate::cli::failure::{Failure, print_message};
-use crate::cli::fs::link::{Connection, Reply, Request};
+use crate::cli::fs::link::{Connection, Watch, WatchReply};
 use crate::cli::supervise::rerun::{Rerun, RunEvent, output_closed};
 use crate::cli::supervise::signals::{self, Signals};
 use crate::cli::supervise::sleep_until;
@@ -23,7 +23,8 @@ const DEBOUNCE: Duration = Duration::from_millis(100);
 /// run, but a command that writes to what is watched runs forever.
 ///
 /// PATH need not exist. The watch follows a replaced file or directory, and a switched symbolic link
-/// in PATH. It outlasts outages and restarts of the mount, and runs the command once the mount has a
+/// in PATH. In a directory, it also covers the files on the mount that symbolic links lead to.
+/// It outlasts outages and restarts of the mount, and runs the command once the mount has a
 /// new session. No run starts while nothing is mounted. On a bind mount of a subdirectory, the watch
 /// ends when the mount does.
 #[derive(Debug, clap::Args)]
@@ -38,7 +39,7 @@ Signals are passed on to CMD, and INT, TERM, HUP and QUIT end the watch.
 Exit status: 0 when the reader of the output closes it; 69 if CMD cannot be run at the start; 1 on
 other failures; 2 on usage errors.")]
 pub struct WatchCommand {
-    /// Watch all subdirectories too, without following symbolic links
+    /// Watch all subdirectories too, without following links to directories
     #[arg(short)]
     recursive: bool,
     /// File or directory on a mount
@@ -56,7 +57,7 @@ impl WatchCommand {
         signals: &mut Signals,
     ) -> Result<End, Failure> {
         let path = absolute(&self.watched)?;
-        helper.send(&Request::Watch { path, is_recursive: self.recursive }, None);
+        let replies = helper.ask(Watch { path, is_recursive: self.recursive }, None);
         let working_directory = std::env::current_dir().ok();
         let name = self.watched.to_string_lossy();
         let mut rerun = Rerun::on_mount(&self.command, DEBOUNCE, &name);
@@ -82,19 +83,17 @@ impl WatchCommand {
                     rerun.is_paused = true;
                 }
                 () = sleep_until(look_at) => {
-                    helper.send(&Request::Look, None);
+                    replies.nudge();
                     is_looking = true;
                 }
-                (reply, _) = helper.receive() => match reply {
-                    Reply::Changed => rerun.changes.request_run(Instant::now()),
-                    Reply::Done => {
+                reply = replies.next() => match reply.map_err(|reason| failed(&self.watched, reason))? {
+                    WatchReply::Changed => rerun.changes.request_run(Instant::now()),
+                    WatchReply::Looked => {
                         is_looking = false;
                         enter_again(working_directory.as_deref());
                         rerun.is_paused = rerun.wanted_at().is_none_or(|at| at > Instant::now());
                     }
-                    Reply::Notice(message) => print_message(&format!("{name}: {message}")),
-                    Reply::Failed(reason) => return Err(failed(&self.watched, reason)),
-                    _ => {}
+                    WatchReply::Notice(message) => print_message(&format!("{name}: {message}")),
                 },
             }
         }

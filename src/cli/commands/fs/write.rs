@@ -14,14 +14,12 @@ use tokio::time::timeout;
 
 use super::{End, absolute, failed, file_parser};
 use crate::cli::failure::{Failure, print_message};
-use crate::cli::fs::link::{Connection, Reply, Request};
+use crate::cli::fs::link::{Check, Connection, Store};
 use crate::cli::output::shell_word;
 use crate::cli::supervise::child::{ChildCommand, ChildExit, CommandLine};
 use crate::cli::supervise::protocol::Extent;
 use crate::cli::supervise::signals::Signals;
 
-/// Ends an endless input. The mount has its own limit, which is lower unless it was raised.
-const VALUE_LENGTH_MAX: u64 = 128 << 20;
 /// How long a write may go on after a signal, so that it leaves no temporary file.
 const SIGNAL_GRACE: Duration = Duration::from_millis(500);
 /// How long to wait for the reader's result after the command has failed.
@@ -69,19 +67,19 @@ impl WriteCommand {
         signals: &mut Signals,
     ) -> Result<End, Failure> {
         let path = absolute(&self.file)?;
-        helper.send(&Request::Check(path.clone()), None);
-        tokio::select! {
-            checked = self.answer(helper) => checked?,
+        let check = helper.ask(Check(path.clone()), None);
+        let length_max = tokio::select! {
+            checked = check.next() => checked.map_err(|reason| failed(&self.file, reason))?,
             signal = signals.next_terminating() => return Ok(End::Signal(signal)),
-        }
+        };
 
         let reading = if self.command.is_empty() {
             // `Stdin` would take a descriptor that cannot be read for an empty input.
             let input = io::stdin().as_fd().try_clone_to_owned();
-            collect(File::from(input.map_err(|error| self.unreadable(&error))?))
+            collect(File::from(input.map_err(|error| self.unreadable(&error))?), length_max)
         } else {
             let (output, writer) = io::pipe().map_err(|error| failed(&self.file, error))?;
-            let reading = collect(output);
+            let reading = collect(output, length_max);
             match self.run_command(writer, signals).await? {
                 Some(End::Like(exit)) => return self.report(exit, reading).await,
                 Some(end) => return Ok(end),
@@ -104,11 +102,13 @@ impl WriteCommand {
         }
 
         // The helper resolves the path again, since the mount may have restarted.
-        helper.send(&Request::Store(path), Some(value.as_fd()));
+        let store = helper.ask(Store(path), Some(value.as_fd()));
         tokio::select! {
-            stored = self.answer(helper) => stored.map(|()| End::Code(0)),
+            stored = store.next() => {
+                stored.map(|()| End::Code(0)).map_err(|reason| failed(&self.file, reason))
+            }
             signal = signals.next_terminating() => {
-                let _ = timeout(SIGNAL_GRACE, helper.receive()).await;
+                let _ = timeout(SIGNAL_GRACE, store.next()).await;
                 Ok(End::Signal(signal))
             }
         }
@@ -148,24 +148,14 @@ impl WriteCommand {
     fn unreadable(&self, error: &io::Error) -> Failure {
         failed(&self.file, format!("cannot read the value: {error}"))
     }
-
-    async fn answer(&self, helper: &Connection) -> Result<(), Failure> {
-        loop {
-            match helper.receive().await {
-                (Reply::Done, _) => return Ok(()),
-                (Reply::Failed(reason), _) => return Err(failed(&self.file, reason)),
-                _ => {}
-            }
-        }
-    }
 }
 
 /// Reads to the end, into a file in memory.
-fn collect(input: impl Read + Send + 'static) -> Reading {
+pub(super) fn collect(input: impl Read + Send + 'static, length_max: u64) -> Reading {
     spawn_blocking(move || {
         let mut value = File::from(memfd_create(c"value", MFdFlags::MFD_CLOEXEC)?);
-        if io::copy(&mut input.take(VALUE_LENGTH_MAX + 1), &mut value)? > VALUE_LENGTH_MAX {
-            return Err(io::ErrorKind::FileTooLarge.into());
+        if io::copy(&mut input.take(length_max.saturating_add(1)), &mut value)? > length_max {
+            return Err(io::Error::other(format!("too large: limit {length_max} bytes")));
         }
         Ok(value)
     })

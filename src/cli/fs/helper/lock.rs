@@ -8,7 +8,7 @@
 //! All results go to the job's keeper, so that they arrive while `znode` is stopped or dying.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::Read;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -26,10 +26,10 @@ use znodefs::program::handover::CHECK_INTERVAL;
 use znodefs::recipe::boot_time;
 use znodefs::recipe::lease::Lease;
 
-use super::place::{Directory, MountEntry, Status};
-use super::{Context, Error, Result, reply};
+use super::place::{Directory, MountId, Status};
+use super::{Context, Error, Result};
 use crate::cli::fs::keys::{Keys, NoList};
-use crate::cli::fs::link::{LockRequest, Reply};
+use crate::cli::fs::link::{self, LockReply, RecordReply, Replier};
 use crate::cli::supervise::channel;
 use crate::cli::supervise::protocol::Notice;
 
@@ -75,7 +75,7 @@ impl Confirmation {
 enum Attempt {
     Confirmed(Confirmation),
     /// No job starts.
-    Over(Reply),
+    Over(LockReply),
 }
 
 impl From<NoList> for Error {
@@ -84,15 +84,19 @@ impl From<NoList> for Error {
     }
 }
 
-/// Takes the lock, tells the keeper how long it holds, and returns when it is lost.
-pub fn hold(request: &LockRequest, keeper: OwnedFd) -> Result<Reply> {
+/// Takes the lock. From then on, other threads tell the keeper how long it holds.
+pub fn hold(
+    request: &link::Lock,
+    keeper: OwnedFd,
+    replier: &Replier<link::Lock>,
+) -> Result<LockReply> {
     let keeper = KEEPER.get_or_init(|| keeper);
     let mut losses = 0;
     let (lock, confirmation) = loop {
         let lock = Lock::open(Path::new(&request.path), request.key.clone())?;
         // The keeper starts meanwhile, so that the job can follow the grant at once.
-        channel::send(io::stdin(), &Reply::Opened, Some(lock.file.as_fd()));
-        match lock.acquire(request) {
+        replier.send_with_file(LockReply::Opened, Some(lock.file.as_fd()));
+        match lock.acquire(request, replier) {
             Ok(Attempt::Confirmed(confirmation)) => break (lock, confirmation),
             Ok(Attempt::Over(reply)) => return Ok(reply),
             Err(error) if error.is(Errno::ESTALE) && losses < LOSSES_MAX => losses += 1,
@@ -102,36 +106,23 @@ pub fn hold(request: &LockRequest, keeper: OwnedFd) -> Result<Reply> {
 
     let lock = HELD.get_or_init(|| lock);
     channel::send(keeper, &confirmation.notice(), None);
-    reply(&Reply::Locked { session_timeout: confirmation.session_timeout });
-    // In a thread of its own, since it waits for the servers.
+    // Only the first waits for the servers.
     spawn(move || lock.renew(confirmation, keeper));
-    loop {
-        sleep(CHECK_INTERVAL);
-        match lock.check() {
-            Err(error) if error.is(Errno::ESTALE) => {
-                channel::send(keeper, &Notice::Lost(BROKEN.into()), None);
-                return Ok(Reply::Lost(BROKEN.into()));
-            }
-            // A mount that stops waits for the job, and the session of a dead one has yet to expire.
-            Err(error) if error.is_of_dead_mount() => {
-                channel::send(keeper, &Notice::Ending(MOUNT_ENDED.into()), None);
-            }
-            _ => {}
-        }
-    }
+    spawn(move || lock.keep_checking(keeper));
+    Ok(LockReply::Locked { session_timeout: confirmation.session_timeout })
 }
 
 /// Reports a loss that the job has outrun. Otherwise records the key, if there is one.
-pub fn record() -> Result<Reply> {
-    let Some(lock) = HELD.get() else { return Ok(Reply::Done) };
+pub fn record() -> Result<RecordReply> {
+    let Some(lock) = HELD.get() else { return Ok(RecordReply::Done) };
     // The mount refuses the write if the lock is lost.
     let recorded = lock.key.as_ref().map(|key| lock.record(key));
     if !matches!(recorded, Some(Ok(())))
         && let Some(reason) = lock.loss()
     {
-        return Ok(Reply::Lost(reason.into()));
+        return Ok(RecordReply::Lost(reason.into()));
     }
-    recorded.unwrap_or(Ok(())).map(|()| Reply::Done)
+    recorded.unwrap_or(Ok(())).map(|()| RecordReply::Done)
 }
 
 /// Unlike a close, this returns only when others can get the lock.
@@ -150,24 +141,20 @@ pub fn wait_for_keeper() {
 impl Lock {
     fn open(path: &Path, key: Option<String>) -> Result<Lock> {
         let (directory, name) = Directory::of_file(path)?;
-        let status = directory.status()?.ok_or_else(|| {
-            let reason = "a bind mount of a subdirectory has no @status, so the session timeout \
-                          is unknown (bind the whole mount)";
-            Error::Refused(reason.into())
-        })?;
+        let status = directory.required_status()?;
         let path = directory.path().join(name);
         let flags = libc::O_CREAT | libc::O_NOFOLLOW;
         let file = File::options().read(true).custom_flags(flags).open(&path).to("open")?;
         // Another file can be bound over the name.
-        if MountEntry::of(&file)? != directory.mount {
+        if MountId::of(&file)? != directory.mount {
             return Err(Error::NotOnMount);
         }
         Ok(Lock { file, _directory: directory, path, status, key })
     }
 
-    fn acquire(&self, request: &LockRequest) -> Result<Attempt> {
-        if !self.take(request)? {
-            return Ok(Attempt::Over(Reply::Conflict));
+    fn acquire(&self, request: &link::Lock, replier: &Replier<link::Lock>) -> Result<Attempt> {
+        if !self.take(request, replier)? {
+            return Ok(Attempt::Over(LockReply::Conflict));
         }
         if let Some(key) = &self.key {
             // Opened anew, since another file may have taken the name during the wait.
@@ -179,7 +166,7 @@ impl Lock {
             if Keys::read(&content)?.contains(key) {
                 // The close releases it too.
                 let _ = self.file.unlock();
-                return Ok(Attempt::Over(Reply::Done));
+                return Ok(Attempt::Over(LockReply::Skipped));
             }
             access(&self.path, AccessFlags::W_OK).to("record a key")?;
         }
@@ -187,7 +174,7 @@ impl Lock {
     }
 
     /// Returns false if another process holds the lock, and the deadline has passed.
-    fn take(&self, request: &LockRequest) -> Result<bool> {
+    fn take(&self, request: &link::Lock, replier: &Replier<link::Lock>) -> Result<bool> {
         let (at_once, operation) = if request.is_shared {
             (FlockOperation::NonBlockingLockShared, FlockOperation::LockShared)
         } else {
@@ -202,7 +189,7 @@ impl Lock {
                 Err(errno) => return Err(errno).to("lock"),
             }
         }
-        self.wait(operation, request.deadline).map(|()| true)
+        self.wait(operation, request.deadline, replier).map(|()| true)
     }
 
     fn flock(&self, operation: FlockOperation) -> nix::Result<()> {
@@ -212,17 +199,23 @@ impl Lock {
 
     /// Waits in the queue. Reports a conflict at the deadline, but only if the servers answer: an
     /// outage must not look like another holder.
-    fn wait(&self, operation: FlockOperation, deadline: Option<Duration>) -> Result<()> {
+    fn wait(
+        &self,
+        operation: FlockOperation,
+        deadline: Option<Duration>,
+        replier: &Replier<link::Lock>,
+    ) -> Result<()> {
         let (waiting, wait_ended) = mpsc::channel::<()>();
         if let Some(deadline) = deadline {
             let file = self.file.try_clone().to("wait for the lock")?;
+            let replier = replier.try_clone().to("wait for the lock")?;
             let outlasts = move |time| wait_ended.recv_timeout(time) == Err(Timeout);
             spawn(move || {
                 if outlasts(deadline.saturating_sub(boot_time()))
                     && ask_leader(&file).is_ok()
                     && outlasts(Duration::ZERO)
                 {
-                    reply(&Reply::Conflict);
+                    replier.send(LockReply::Conflict);
                 }
             });
         }
@@ -260,6 +253,23 @@ impl Lock {
             if let Ok(confirmation) = self.confirm() {
                 channel::send(keeper, &confirmation.notice(), None);
                 last = confirmation;
+            }
+        }
+    }
+
+    /// Returns when the lock is lost.
+    fn keep_checking(&self, keeper: &OwnedFd) {
+        loop {
+            sleep(CHECK_INTERVAL);
+            match self.check() {
+                Err(error) if error.is(Errno::ESTALE) => {
+                    return channel::send(keeper, &Notice::Lost(BROKEN.into()), None);
+                }
+                // A mount that stops waits for the job, and the session of a dead one has yet to expire.
+                Err(error) if error.is_of_dead_mount() => {
+                    channel::send(keeper, &Notice::Ending(MOUNT_ENDED.into()), None);
+                }
+                _ => {}
             }
         }
     }

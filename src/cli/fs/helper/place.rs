@@ -1,164 +1,235 @@
-//! Resolves a path, and finds out whether it leads to a mount.
+//! Finds out whether a path leads to a mount. The kernel resolves it, except for a link in its last name.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use procfs_core::process::MountInfo;
-use znodefs::program::mount_table::unescape;
+use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
+use znodefs::mount_request;
+use znodefs::program::mount_table::unescape_bytes;
 
 use super::{Context, Error, Result};
 
 /// The kernel's limit of symbolic links in a path.
-const LINKS_MAX: usize = 40;
-
-/// The lookups that resolve a path.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Route {
-    /// Each name that was looked up, as a path without links. The last may be missing.
-    pub steps: Vec<PathBuf>,
-    /// The result, or the first name that is missing or no directory.
-    pub end: PathBuf,
-    /// Whether `end` is the result.
-    pub is_complete: bool,
-    pub is_directory: bool,
-}
-
-impl Route {
-    pub fn of(path: &Path) -> Result<Route> {
-        let names = |path: &Path| path.iter().rev().map(OsString::from).collect::<Vec<_>>();
-        let mut pending = names(path);
-        let mut route =
-            Route { steps: Vec::new(), end: "/".into(), is_complete: true, is_directory: true };
-        let mut links = 0;
-        while route.is_directory
-            && let Some(name) = pending.pop()
-        {
-            if name == ".." {
-                route.end.pop();
-            } else if name == "/" {
-                route.end = name.into();
-            } else if name != "."
-                && let Some(target) = route.enter(name)?
-            {
-                pending.extend(names(&target));
-                links += 1;
-            }
-            if links > LINKS_MAX {
-                return Err(Errno::ELOOP).to("resolve the path");
-            }
-        }
-        route.is_complete = pending.is_empty();
-        Ok(route)
-    }
-
-    /// Moves on to a name, unless it is a link. Then it returns the link's target.
-    fn enter(&mut self, name: OsString) -> Result<Option<PathBuf>> {
-        let step = self.end.join(name);
-        self.steps.push(step.clone());
-        self.is_directory = match step.symlink_metadata() {
-            Ok(found) if found.is_symlink() => return step.read_link().map(Some).to("read a link"),
-            Err(error) if error.kind() == ErrorKind::NotFound => false,
-            found => found.to("resolve the path")?.is_dir(),
-        };
-        self.end = step;
-        Ok(None)
-    }
-
-    /// Returns the last directory that it has reached.
-    pub fn directory(&self) -> &Path {
-        if self.is_directory { &self.end } else { self.end.parent().unwrap_or(&self.end) }
-    }
-}
+pub const LINKS_MAX: usize = 40;
+/// Ends an endless input if the mount does not tell its own limit, which is lower unless it was raised.
+const VALUE_LENGTH_MAX: u64 = 128 << 20;
+const ROOT_INODE: u64 = 1;
 
 /// A directory on a mount. Paths through it never lead to the local disk, even after an unmount.
 pub struct Directory {
     file: File,
-    pub mount: MountEntry,
+    pub mount: MountId,
+    /// Leads to the root of the mount, unless that shows a subdirectory.
+    root: Option<PathBuf>,
 }
 
 impl Directory {
     pub fn open(path: &Path) -> Result<Directory> {
-        let flags = libc::O_PATH | libc::O_DIRECTORY;
-        let file = File::options().read(true).custom_flags(flags).open(path);
-        let file = file.to("open the directory")?;
-        Ok(Directory { mount: MountEntry::of(&file)?, file })
+        Directory::of(open_directory(path)?)
     }
 
-    /// Returns the directory and the name of a file, which need not exist.
+    fn of(file: File) -> Result<Directory> {
+        let mount = MountId::of(&file)?;
+        let table = std::fs::read("/proc/self/mountinfo").to("read /proc")?;
+        let root = match TableEntry::find(&table, &mount) {
+            Some(entry) => entry.root()?,
+            None => root_in_other_namespace(&file, &mount)?,
+        };
+        Ok(Directory { file, mount, root })
+    }
+
+    /// Returns the last directory of a path that exists, and the rest of the path.
+    pub fn nearest(path: &Path) -> Result<(Directory, &Path)> {
+        for ancestor in path.ancestors() {
+            match Directory::open(ancestor) {
+                Err(error) if error.is(Errno::ENOENT) => {}
+                found => return Ok((found?, path.strip_prefix(ancestor).unwrap_or(path))),
+            }
+        }
+        Err(Error::NotOnMount)
+    }
+
+    /// Returns the directory and the name of the file that open(2) would find or create.
     pub fn of_file(path: &Path) -> Result<(Directory, OsString)> {
-        let route = Route::of(path)?;
-        let directory = Directory::open(route.directory())?;
-        if !route.is_complete {
-            return Err(Errno::ENOENT).to("open the directory");
+        let mut path = path.to_path_buf();
+        // Keeps the path of a link's target valid.
+        let mut _base = None;
+        for _ in 0..=LINKS_MAX {
+            let (parent, name) = split(&path);
+            let directory = match open_directory(parent) {
+                // The better reason may be that nothing is mounted.
+                Err(error) if error.is(Errno::ENOENT) => Directory::nearest(parent).and(Err(error)),
+                opened => opened,
+            }?;
+            let entry = path_of(&directory).join(name);
+            match entry.symlink_metadata() {
+                Ok(found) if found.is_symlink() => {
+                    path = follow(&directory, &entry)?;
+                    _base = Some(directory);
+                }
+                Ok(found) if found.is_dir() => {
+                    Directory::open(&entry)?;
+                    return Err(Error::Refused("is a directory (name a file in it)".into()));
+                }
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    return Err(error).to("resolve the path");
+                }
+                _ => return Ok((Directory::of(directory)?, name.into())),
+            }
         }
-        match route.end.file_name() {
-            Some(name) if !route.is_directory => Ok((directory, name.into())),
-            _ => Err(Error::Refused("is a directory (name a file in it)".into())),
-        }
+        Err(Errno::ELOOP).to("resolve the path")
     }
 
     pub fn path(&self) -> PathBuf {
-        format!("/proc/self/fd/{}/.", self.file.as_raw_fd()).into()
+        path_of(&self.file)
+    }
+
+    /// Returns whether it is on a bind mount of a subdirectory.
+    pub fn is_bound(&self) -> bool {
+        self.root.is_none()
     }
 
     /// Returns `@status`; `None` on a bind mount of a subdirectory, where any client could create it.
     pub fn status(&self) -> Result<Option<Status>> {
-        let Some(root) = &self.mount.root else { return Ok(None) };
-        let status = Directory::open(&root.join("@status"))?;
-        if status.mount != self.mount {
+        let Some(root) = &self.root else { return Ok(None) };
+        let status = open_directory(&root.join("@status"))?;
+        if MountId::of(&status)? != self.mount {
             return Err(Error::NotOnMount);
         }
         Ok(Some(Status(status)))
     }
-}
 
-/// A znodefs mount in the kernel's table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MountEntry {
-    id: String,
-    /// The mountpoint, unless it shows a subdirectory.
-    pub root: Option<PathBuf>,
-}
-
-impl MountEntry {
-    /// Returns the mount of an open file.
-    pub fn of(file: &File) -> Result<MountEntry> {
-        let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()));
-        let info = info.to("read /proc")?;
-        let id = field(&info, "mnt_id:").unwrap_or_default();
-        let table = std::fs::read("/proc/self/mountinfo").to("read /proc")?;
-        let table = String::from_utf8_lossy(&table);
-        let line = table.lines().find(|line| line.split(' ').next() == Some(id));
-        let mount = line.and_then(|line| MountInfo::from_line(line).ok());
-        let mount = mount.ok_or(Error::NotOnMount)?;
-        let mountpoint = unescape(&mount.mount_point.to_string_lossy());
-        // `-o subtype` gives a mount another type.
-        let has_status = || Path::new(&mountpoint).join("@status/session").exists();
-        if mount.fs_type != "fuse.znodefs" && !(mount.fs_type.starts_with("fuse.") && has_status())
-        {
-            return Err(Error::NotOnMount);
-        }
-        Ok(MountEntry { id: id.into(), root: (mount.root == "/").then(|| mountpoint.into()) })
+    /// Like [`Directory::status`], for a command that depends on the session.
+    pub fn required_status(&self) -> Result<Status> {
+        let reason = "a bind mount of a subdirectory has no @status, so the session is unknown (bind \
+                      the whole mount)";
+        self.status()?.ok_or_else(|| Error::Refused(reason.into()))
     }
+
+    pub fn value_length_max(&self) -> u64 {
+        // Every user may open `@status`, also in an outage.
+        let status = self.status().ok().flatten();
+        let asked = File::open(path_of(status.as_ref().map_or(&self.file, |status| &status.0)));
+        asked.and_then(|asked| mount_request::value_length_max(&asked)).unwrap_or(VALUE_LENGTH_MAX)
+    }
+}
+
+fn open_directory(path: &Path) -> Result<File> {
+    let flags = libc::O_PATH | libc::O_DIRECTORY;
+    File::options().read(true).custom_flags(flags).open(path).to("open the directory")
+}
+
+fn path_of(directory: &File) -> PathBuf {
+    format!("/proc/self/fd/{}/.", directory.as_raw_fd()).into()
+}
+
+/// Splits an absolute path after its last slash. `Path` would drop a final `.` or slash.
+fn split(path: &Path) -> (&Path, &OsStr) {
+    let bytes = path.as_os_str().as_bytes();
+    let slash = bytes.iter().rposition(|byte| *byte == b'/');
+    let (parent, name) = bytes.split_at(slash.map_or(0, |slash| slash + 1));
+    (Path::new(OsStr::from_bytes(parent)), OsStr::from_bytes(name))
+}
+
+/// Returns whether a directory is part of `/proc`. The text of a link there only describes its target.
+pub fn is_in_proc(directory: &Path) -> bool {
+    // On a mount, statfs(2) would ask the servers.
+    let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
+    device(directory) == device(Path::new("/proc"))
+}
+
+/// Returns the target of a link in a directory.
+fn follow(directory: &File, link: &Path) -> Result<PathBuf> {
+    if is_in_proc(&path_of(directory)) {
+        return Err(Error::Refused("is a link of /proc (name the file in its directory)".into()));
+    }
+    match link.metadata() {
+        // The kernel may refuse the link, as with fs.protected_symlinks.
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error).to("resolve the path"),
+        _ => Ok(path_of(directory).join(link.read_link().to("read a link")?)),
+    }
+}
+
+/// The kernel's number of a mount.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MountId(String);
+
+impl MountId {
+    pub fn of(file: &File) -> Result<MountId> {
+        let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()));
+        Ok(MountId(field(&info.to("read /proc")?, "mnt_id:").unwrap_or_default().into()))
+    }
+}
+
+/// A line of proc_pid_mountinfo(5), whose paths need not be UTF-8.
+struct TableEntry<'a> {
+    is_whole: bool,
+    mountpoint: PathBuf,
+    kind: &'a [u8],
+}
+
+impl<'a> TableEntry<'a> {
+    fn find(table: &'a [u8], mount: &MountId) -> Option<TableEntry<'a>> {
+        let mut lines = table.split(|byte| *byte == b'\n').map(|line| line.split(|b| *b == b' '));
+        let mut fields =
+            lines.find_map(|mut line| (line.next()? == mount.0.as_bytes()).then_some(line))?;
+        let is_whole = fields.nth(2)? == b"/";
+        let mountpoint = OsString::from_vec(unescape_bytes(fields.next()?)).into();
+        Some(TableEntry { is_whole, mountpoint, kind: fields.skip_while(|f| *f != b"-").nth(1)? })
+    }
+
+    fn root(self) -> Result<Option<PathBuf>> {
+        // `-o subtype` gives a mount another type.
+        let is_ours = self.kind == b"fuse.znodefs"
+            || (self.kind.starts_with(b"fuse.") && has_status(&self.mountpoint));
+        if is_ours { Ok(self.is_whole.then_some(self.mountpoint)) } else { Err(Error::NotOnMount) }
+    }
+}
+
+fn has_status(root: &Path) -> bool {
+    root.join("@status/session").exists()
+}
+
+/// Like [`TableEntry::root`] for a mount that our table lacks, as below `/proc/PID/root`.
+fn root_in_other_namespace(directory: &File, mount: &MountId) -> Result<Option<PathBuf>> {
+    let mut top = path_of(directory);
+    if statfs(&top).to("ask the mount")?.filesystem_type() != FUSE_SUPER_MAGIC {
+        return Err(Error::NotOnMount);
+    }
+    let inode = |path: &Path| path.metadata().map(|found| found.ino()).to("resolve the path");
+    while inode(&top)? != ROOT_INODE {
+        let above = top.join("..");
+        if MountId::of(&open_directory(&above)?)? != *mount || inode(&above)? == inode(&top)? {
+            let is_ours = rustix::fs::getxattr(&top, c"user.znode.czxid", &mut [0; 32]).is_ok();
+            return if is_ours { Ok(None) } else { Err(Error::NotOnMount) };
+        }
+        top = above;
+    }
+    if has_status(&top) { Ok(Some(top)) } else { Err(Error::NotOnMount) }
 }
 
 /// The directory `@status`, which answers in an outage too.
-pub struct Status(Directory);
+pub struct Status(File);
 
 impl Status {
     pub fn read(&self, name: &str) -> Result<String> {
-        let text = std::fs::read_to_string(self.0.path().join(name)).to("read @status")?;
+        let text = std::fs::read_to_string(path_of(&self.0).join(name)).to("read @status")?;
         Ok(text.trim_end().into())
     }
 
-    pub fn session_id(&self) -> Result<String> {
-        Ok(field(&self.read("session")?, "id ").unwrap_or_default().into())
+    /// Returns `None` in an outage.
+    pub fn connected_session(&self) -> Result<Option<String>> {
+        if self.read("state")? != "connected" {
+            return Ok(None);
+        }
+        Ok(field(&self.read("session")?, "id ").map(String::from))
     }
 
     pub fn session_timeout(&self) -> Result<Duration> {
@@ -170,29 +241,4 @@ impl Status {
 
 fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::symlink;
-
-    use super::*;
-
-    #[test]
-    fn a_route_has_each_link_and_ends_at_the_first_missing_name() {
-        let directory = tempfile::tempdir().unwrap();
-        let top = directory.path().canonicalize().unwrap();
-        std::fs::create_dir_all(top.join("releases/v1")).unwrap();
-        symlink("./releases/v1", top.join("current")).unwrap();
-        symlink(top.join("loop"), top.join("loop")).unwrap();
-
-        let route = Route::of(&top.join("current/../new")).unwrap();
-        let steps = ["current", "releases", "releases/v1", "releases/new"];
-        assert!(route.steps.ends_with(&steps.map(|step| top.join(step))), "{route:?}");
-        assert!(route.is_complete && route.directory() == top.join("releases"));
-
-        let route = Route::of(&top.join("missing/file")).unwrap();
-        assert!(!route.is_complete && route.directory() == top);
-        assert!(Route::of(&top.join("loop")).unwrap_err().is(Errno::ELOOP));
-    }
 }

@@ -31,9 +31,9 @@ pub fn is_temporary(name: &OsStr) -> bool {
     name.as_encoded_bytes().starts_with(TEMPORARY_PREFIX.as_bytes())
 }
 
-/// Finds the mistakes that should keep the command from running.
-pub fn check(path: &Path) -> Result<()> {
-    Target::of(path).map(drop)
+/// Finds the mistakes that should keep the command from running. Returns the longest value.
+pub fn check(path: &Path) -> Result<u64> {
+    Ok(Target::of(path)?.directory.value_length_max())
 }
 
 pub fn store(path: &Path, value: &File) -> Result<()> {
