@@ -61,6 +61,10 @@ requests! {
 pub struct Lock {
     pub path: OsString,
     pub is_shared: bool,
+    /// How many holders with a limit may share the lock; 1 for no such limit.
+    pub limit: u32,
+    /// The name of the command, for `znode locks`.
+    pub program: String,
     /// When to stop waiting, on the clock of `boot_time`.
     pub deadline: Option<Duration>,
     pub key: Option<String>,
@@ -74,6 +78,8 @@ pub enum LockReply {
     Opened,
     Locked {
         session_timeout: Duration,
+        /// `None` if the mount is too old to tell.
+        fencing_token: Option<u64>,
     },
     /// Another holder has the lock, and the deadline has passed.
     Conflict,

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::channel::Peer;
 use super::process_tree::{self, Waited, children, descendants, is_dying};
-use super::protocol::{Extent, Order, Report};
+use super::protocol::{Extent, LateVariables, Order, Report};
 use super::signals::{self, Signals};
 use super::sleep_until;
 use super::terminal::Terminal;
@@ -117,7 +117,7 @@ impl ChildCommand {
     pub fn start(line: CommandLine<'_>) -> Result<ChildCommand, Failure> {
         let is_on_mount = line.is_on_mount;
         let mut child = ChildCommand::prepare(line)?;
-        child.begin();
+        child.begin(Vec::new());
         loop {
             let report = blocking(is_on_mount, || child.keeper.receive_blocking());
             let is_started = matches!(report, Some(Report::Started));
@@ -179,12 +179,12 @@ impl ChildCommand {
     }
 
     /// Lets the job run its program: at once, or as soon as its lock is confirmed.
-    pub fn begin(&mut self) {
+    pub fn begin(&mut self, variables: LateVariables) {
         self.terminal = Terminal::open();
         if self.terminal.as_ref().is_some_and(Terminal::is_wanted) {
             self.give_terminal();
         }
-        self.order(&Order::Start);
+        self.order(&Order::Start(variables));
     }
 
     /// Passes signals on until the job has ended. Fails if its program cannot be run. Cancel-safe.

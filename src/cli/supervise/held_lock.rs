@@ -212,7 +212,7 @@ impl HeldLock {
         let line = CommandLine::new(command, extent, Signal::SIGKILL);
         let mut child = ChildCommand::prepare(CommandLine { environment, lock, ..line })?;
         channel::offer(&keeper, &Notice::Confirmed(self.guard.lease().into()));
-        child.begin();
+        child.begin(Vec::new());
         Ok((child, keeper))
     }
 

@@ -167,8 +167,13 @@ impl Keeper {
     fn follow_orders(&mut self) {
         while let Some(order) = next(&mut self.orders) {
             match order {
-                Order::Start if self.notices.is_none() => self.job.start(),
-                Order::Start => self.watchdog = Some(Watchdog::new(boot_time())),
+                Order::Start(variables) => {
+                    self.job.variables = variables;
+                    match self.notices {
+                        None => self.job.start(),
+                        Some(_) => self.watchdog = Some(Watchdog::new(boot_time())),
+                    }
+                }
                 Order::Signal(number) => {
                     let Ok(signal) = Signal::try_from(number) else { continue };
                     self.job.signal_group(signal);

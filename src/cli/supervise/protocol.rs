@@ -24,6 +24,9 @@ pub struct Plan {
     pub locked_file: Option<RawFd>,
 }
 
+/// Variables that are known only once the job has its lock. `None` removes an inherited one.
+pub type LateVariables = Vec<(String, Option<String>)>;
+
 /// The processes whose exit ends a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
@@ -35,7 +38,7 @@ pub enum Extent {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Order {
-    Start,
+    Start(LateVariables),
     /// Passes a signal on to the job's process group.
     Signal(i32),
     /// The terminal has sent SIGINT to that group.

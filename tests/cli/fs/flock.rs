@@ -4,11 +4,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::{Background, Server, Znoded, wait_until};
 
-use crate::hosts::{Hosts, NEXT_JOB, SHORT_SESSION, SOON, children_of, keeper_of, soft_and_hard};
+use crate::hosts::{
+    Hosts, NEXT_JOB, SHORT_SESSION, SOON, children_of, helper_of, keeper_of, soft_and_hard,
+};
 
 fn exit_codes_and_arguments_are_those_of_the_command(hosts: &mut Hosts) {
     assert_eq!(hosts.sh("znode fs flock lock sh -c 'exit 7'").code, 7);
@@ -135,13 +136,11 @@ fn a_signal_ends_the_processes_that_outlive_the_command() {
     }
 }
 
-fn a_signal_to_the_listed_process_reaches_the_command(hosts: &mut Hosts) {
+fn a_signal_to_the_helper_reaches_the_command(hosts: &mut Hosts) {
     let job = "trap 'flock -n lock true || exit 4' TERM; echo in; while :; do sleep 0.05; done";
     let mut holder = hosts.start(&format!("exec znode fs flock lock sh -c \"{job}\""));
     holder.wait_for("in");
-    let listing = hosts.locks("");
-    let listed = listing.split(":znode").next().and_then(|name| name.rsplit(':').next());
-    kill(Pid::from_raw(listed.unwrap().parse().expect(&listing)), Signal::SIGTERM).unwrap();
+    kill(helper_of(&mut holder), Signal::SIGTERM).unwrap();
     assert_eq!(holder.code(), 4, "the command handles the signal under the lock");
 }
 
@@ -213,7 +212,7 @@ soft_and_hard![
     the_lock_is_that_of_flock,
     the_lock_lasts_until_all_processes_have_exited,
     with_close_the_lock_ends_with_the_command,
-    a_signal_to_the_listed_process_reaches_the_command,
+    a_signal_to_the_helper_reaches_the_command,
     the_terminal_works_as_with_znode_lock,
     the_mount_confirms_a_lock_through_the_leader_and_without_events,
 ];

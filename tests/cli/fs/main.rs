@@ -4,6 +4,7 @@ mod deployed;
 mod flock;
 mod hosts;
 mod kills;
+mod limit;
 mod once;
 mod outages;
 mod watch;

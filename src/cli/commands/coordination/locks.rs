@@ -42,7 +42,7 @@ Columns:
 For the kinds flock and queue, --break itself holds the lock for 3 s, in which znode kills the
 holder's command. A holder that is cut off learns nothing, and may overlap with the next one.
 
---break fails if it ends no holder. Of a lock with --limit, it ends the oldest one. Of a path with the
+--break fails if it ends no holder. Of 'znode lock --limit', it ends the oldest one. Of a path with the
 kinds flock and file, it ends the flock. The holder's files in a lock directory end with the lock.
 kazoo and Curator do not notice that their lock is broken, so stop such a holder first.
 --break deletes no persistent contender, and prints the 'znode rm' command that does.

@@ -16,7 +16,7 @@ use crate::cli::failure::{Failure, print_message};
 use crate::cli::fs::keys;
 use crate::cli::fs::link::{Connection, Lock, LockReply, Record, RecordReply, Unlock};
 use crate::cli::supervise::child::{ChildCommand, CommandLine, EXIT_LOST, JobLock};
-use crate::cli::supervise::protocol::Extent;
+use crate::cli::supervise::protocol::{Extent, LateVariables};
 use crate::cli::supervise::signals::Signals;
 use crate::cli::supervise::{channel, sleep_until};
 
@@ -38,6 +38,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Commands can overlap if the machine was suspended, if the lock is broken while this host is cut off,
 /// on Apache ZooKeeper, and under sudo: write 'sudo znode fs flock', not 'znode fs flock FILE sudo'. If
 /// znode and its process job-keeper are killed at once, only the command's process group is killed.
+/// To protect a resource in these cases, let it reject a ZNODE_LOCK_ZXID lower than the highest it has
+/// seen.
 ///
 /// With --once, FILE holds the last 64 KiB of keys, one a line. A command that fails, gets a signal
 /// through znode, or is killed before its key is recorded runs again at the next call. Give each job
@@ -51,8 +53,12 @@ Examples:
   znode fs flock /mnt/zk/shared/backup.lock run-backup
   znode fs flock -n -E 0 backup.lock run-backup     skip it if one is running
   znode fs flock backup.lock -c 'dump | gzip > db.gz'
+  znode fs flock --limit 3 gpu.lock train           at most three at a time
   znode fs flock --once v42 migrate.lock migrate    once for all hosts
   znode fs flock --once \"$(date -I)\" report.lock run-report
+
+Environment of the command:
+  ZNODE_LOCK_ZXID   fencing token: a decimal number that increases from holder to holder
 
 Exit status: that of the command, or 128 + N if signal N killed it; 0 if FILE has KEY; 75 if the
 lock was lost; 69 if the command cannot be run; 1 (or the CODE of -E) if another holder has the lock;
@@ -73,6 +79,10 @@ pub struct FlockCommand {
     /// Exit code if -n or -w gives up because the lock is held. Only a terminal or -v gets a message
     #[arg(short = 'E', long, value_name = "CODE", default_value_t = 1)]
     conflict_exit_code: u8,
+    /// Run at most N such commands at once (all should use the same N). An exclusive lock excludes them
+    #[arg(long, value_name = "N", default_value = "1", conflicts_with_all = ["shared", "exclusive", "once"])]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
     /// Release the lock when the command itself exits, and do not pass its descriptor on
     #[arg(short = 'o', long)]
     close: bool,
@@ -141,7 +151,9 @@ impl FlockCommand {
         let request = Lock {
             is_program: runs(&job, Path::new(&path)),
             path,
-            is_shared: self.shared,
+            is_shared: self.shared || self.limit > 1,
+            limit: self.limit,
+            program: Path::new(&job[0]).file_name().unwrap_or_default().to_string_lossy().into(),
             deadline: max_wait.map(|max_wait| boot_time() + max_wait),
             key: self.once.clone(),
         };
@@ -168,7 +180,8 @@ impl FlockCommand {
                     drop(child.take());
                     child = Some(self.prepare(&job, &notices, file)?);
                 }
-                ((LockReply::Locked { session_timeout }, _), Some(child)) => {
+                ((LockReply::Locked { session_timeout, fencing_token }, _), Some(child)) => {
+                    child.begin(self.variables(fencing_token));
                     return self.run_job(helper, child, session_timeout, signals).await;
                 }
                 ((LockReply::Skipped, _), _) => return Ok(End::Code(0)),
@@ -184,6 +197,14 @@ impl FlockCommand {
                 }
             }
         }
+    }
+
+    fn variables(&self, fencing_token: Option<u64>) -> LateVariables {
+        if fencing_token.is_none() && tracing::enabled!(tracing::Level::INFO) {
+            self.say("ZNODE_LOCK_ZXID is not set: the mount is older than this znode (restart the mount)");
+        }
+        // The token of an outer lock must not pass for ours.
+        vec![("ZNODE_LOCK_ZXID".into(), fencing_token.map(|token| token.to_string()))]
     }
 
     fn prepare(
@@ -206,7 +227,6 @@ impl FlockCommand {
         session_timeout: Duration,
         signals: &mut Signals,
     ) -> Result<End, Failure> {
-        child.begin();
         let exit = child.wait(signals).await?;
         if exit.is_lock_lost {
             return Ok(End::Code(EXIT_LOST));

@@ -21,7 +21,7 @@ use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use rustix::fs::FlockOperation;
 use rustix::net::RecvFlags;
-use znodefs::mount_request::{ask_leader, check_lock};
+use znodefs::mount_request::{ask_leader, check_lock, fencing_token, prepare_lock};
 use znodefs::program::handover::CHECK_INTERVAL;
 use znodefs::recipe::boot_time;
 use znodefs::recipe::lease::Lease;
@@ -73,7 +73,8 @@ impl Confirmation {
 }
 
 enum Attempt {
-    Confirmed(Confirmation),
+    /// With the fencing token.
+    Confirmed(Confirmation, Option<u64>),
     /// No job starts.
     Over(LockReply),
 }
@@ -92,12 +93,12 @@ pub fn hold(
 ) -> Result<LockReply> {
     let keeper = KEEPER.get_or_init(|| keeper);
     let mut losses = 0;
-    let (lock, confirmation) = loop {
+    let (lock, confirmation, fencing_token) = loop {
         let lock = Lock::open(Path::new(&request.path), request.key.clone())?;
         // The keeper starts meanwhile, so that the job can follow the grant at once.
         replier.send_with_file(LockReply::Opened, Some(lock.file.as_fd()));
         match lock.acquire(request, replier) {
-            Ok(Attempt::Confirmed(confirmation)) => break (lock, confirmation),
+            Ok(Attempt::Confirmed(confirmation, token)) => break (lock, confirmation, token),
             Ok(Attempt::Over(reply)) => return Ok(reply),
             Err(error) if error.is(Errno::ESTALE) && losses < LOSSES_MAX => losses += 1,
             Err(error) => return Err(error),
@@ -109,7 +110,7 @@ pub fn hold(
     // Only the first waits for the servers.
     spawn(move || lock.renew(confirmation, keeper));
     spawn(move || lock.keep_checking(keeper));
-    Ok(LockReply::Locked { session_timeout: confirmation.session_timeout })
+    Ok(LockReply::Locked { session_timeout: confirmation.session_timeout, fencing_token })
 }
 
 /// Reports a loss that the job has outrun. Otherwise records the key, if there is one.
@@ -153,6 +154,10 @@ impl Lock {
     }
 
     fn acquire(&self, request: &link::Lock, replier: &Replier<link::Lock>) -> Result<Attempt> {
+        let has_token = match prepare_lock(&self.file, &request.program, request.limit).to("lock") {
+            Err(error) if error.is(Errno::ENOTTY) && request.limit == 1 => false,
+            prepared => prepared.map(|()| true)?,
+        };
         if !self.take(request, replier)? {
             return Ok(Attempt::Over(LockReply::Conflict));
         }
@@ -170,7 +175,13 @@ impl Lock {
             }
             access(&self.path, AccessFlags::W_OK).to("record a key")?;
         }
-        self.confirm().map(Attempt::Confirmed)
+        // Side by side, so that they share a round trip.
+        std::thread::scope(|scope| {
+            let token = has_token.then(|| scope.spawn(|| fencing_token(&self.file)));
+            let confirmation = self.confirm()?;
+            let token = token.and_then(|thread| thread.join().ok()).transpose();
+            Ok(Attempt::Confirmed(confirmation, token.to("confirm the lock")?))
+        })
     }
 
     /// Returns false if another process holds the lock, and the deadline has passed.

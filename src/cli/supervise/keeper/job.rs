@@ -1,6 +1,6 @@
 //! The processes of a job, as their keeper sees them: forks the first one, and signals all.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
@@ -15,7 +15,7 @@ use crate::cli::supervise::fork::exit;
 use crate::cli::supervise::process_tree::{
     children, descendants, ignores, is_in_group, numbers_in, signal_all,
 };
-use crate::cli::supervise::protocol::{Extent, Plan, Report};
+use crate::cli::supervise::protocol::{Extent, LateVariables, Plan, Report};
 
 pub struct Job {
     /// The PID of the first process, and its process group.
@@ -24,7 +24,9 @@ pub struct Job {
     pub status: Option<ExitStatus>,
     /// The process group of `znode`.
     caller: Pid,
-    /// A byte lets the first process run the program. It answers with an error, or closes the socket.
+    pub variables: LateVariables,
+    /// A line with `variables` lets the first process run the program. It answers with an error, or
+    /// closes the socket.
     gate: Option<UnixStream>,
     is_gate_open: bool,
     _kill_switch: Option<KillSwitch>,
@@ -60,6 +62,7 @@ impl Job {
             group: child,
             status: None,
             caller,
+            variables: Vec::new(),
             gate: Some(gate),
             is_gate_open: false,
             _kill_switch: kill_switch.transpose()?,
@@ -70,7 +73,7 @@ impl Job {
         self.is_gate_open = true;
         if let Some(gate) = &mut self.gate {
             // Fails if a signal has ended the process, whose status then says so.
-            let _ = gate.write_all(&[0]);
+            let _ = gate.write_all(format!("{}\n", serde_json::json!(self.variables)).as_bytes());
         }
     }
 
@@ -130,7 +133,7 @@ impl Job {
 /// The life of the first process, up to its program.
 fn run_program(
     plan: &Plan,
-    mut gate: &UnixStream,
+    gate: &UnixStream,
     mask: SigSet,
 ) -> io::Result<std::convert::Infallible> {
     let withheld = plan.locked_file.filter(|_| plan.extent == Extent::Command);
@@ -138,9 +141,20 @@ fn run_program(
     prctl::set_pdeathsig(plan.death_signal)?;
     mask.thread_set_mask()?;
     // Fails if the keeper has died, perhaps before the death signal was set.
-    gate.read_exact(&mut [0])?;
+    let mut line = String::new();
+    BufReader::new(gate).read_line(&mut line)?;
+    let variables: LateVariables = serde_json::from_str(&line)?;
+
     let (program, arguments) = plan.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-    Err(Command::new(program).args(arguments).envs(plan.environment.iter().cloned()).exec())
+    let mut command = Command::new(program);
+    command.args(arguments).envs(plan.environment.iter().cloned());
+    for (name, value) in variables {
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
+    }
+    Err(command.exec())
 }
 
 fn close(descriptors: impl Iterator<Item = RawFd>) {
