@@ -1,6 +1,7 @@
 //! `znode fs`: commands that use only a mount.
 
 mod flock;
+mod locks;
 mod watch;
 mod write;
 
@@ -40,6 +41,7 @@ pub struct FsCommand {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     Flock(flock::FlockCommand),
+    Locks(locks::LocksCommand),
     Write(write::WriteCommand),
     Watch(watch::WatchCommand),
 }
@@ -60,6 +62,7 @@ impl FsCommand {
         let helper = Connection::start(helper::main)?;
         let end = match self.command {
             Command::Flock(flock) => flock.run(&helper, &mut signals).await?,
+            Command::Locks(locks) => locks.run(&helper, &mut signals).await?,
             Command::Write(write) => write.run(&helper, &mut signals).await?,
             Command::Watch(watch) => watch.run(&helper, &mut signals).await?,
         };

@@ -112,6 +112,7 @@ fn serve(request: Request, file: Option<OwnedFd>, socket: OwnedFd) {
             });
         }
         Request::Watch(request) => Replier::serve(request, socket, watch::follow),
+        Request::Locks(request) => Replier::serve(request, socket, lock::list),
     }
 }
 

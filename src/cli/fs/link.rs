@@ -15,6 +15,7 @@ use nix::unistd::{dup2_stderr, dup2_stdin, dup2_stdout};
 use rustix::net::RecvFlags;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use znodefs::claims::Claim;
 use znodefs::program::helper::Helper;
 
 use crate::cli::failure::Failure;
@@ -54,6 +55,7 @@ requests! {
     Check => u64,
     Store => (),
     Watch => WatchReply,
+    Locks => Option<Claim>,
 }
 
 /// Comes with the socket for the notices to the job's keeper.
@@ -124,6 +126,10 @@ pub enum WatchReply {
     /// A message for the user.
     Notice(String),
 }
+
+/// Answered by each claim at and below a path, relative to that, and then by `None`.
+#[derive(Serialize, Deserialize)]
+pub struct Locks(pub OsString);
 
 /// Dropping it ends the helper.
 pub struct Connection(Peer);

@@ -5,6 +5,7 @@ mod flock;
 mod hosts;
 mod kills;
 mod limit;
+mod locks;
 mod once;
 mod outages;
 mod watch;

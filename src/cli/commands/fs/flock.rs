@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
+use znodefs::claims::LockKind;
 use znodefs::recipe::boot_time;
 
-use super::{ANSWER_GRACE, Answer, End, absolute, failed, file_parser, within};
+use super::{ANSWER_GRACE, Answer, End, absolute, failed, file_parser, locks, within};
 use crate::cli::arguments::parse_wait;
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::fs::keys;
@@ -186,17 +187,38 @@ impl FlockCommand {
                 }
                 ((LockReply::Skipped, _), _) => return Ok(End::Code(0)),
                 ((LockReply::Conflict, _), _) => {
-                    // cron would mail the message.
-                    if std::io::stderr().is_terminal() || tracing::enabled!(tracing::Level::INFO) {
-                        self.say("another process holds the lock ('znode locks' shows which)");
-                    }
-                    return Ok(End::Code(self.conflict_exit_code));
+                    drop(child);
+                    return self.refuse(helper, signals).await;
                 }
                 ((LockReply::Opened, None), _) | ((LockReply::Locked { .. }, _), None) => {
                     return Err(failed(&self.file, "cannot receive the locked file"));
                 }
             }
         }
+    }
+
+    /// Gives up because of another holder.
+    async fn refuse(&self, helper: &Connection, signals: &mut Signals) -> Result<End, Failure> {
+        // cron would mail the message.
+        if std::io::stderr().is_terminal() || tracing::enabled!(tracing::Level::INFO) {
+            let claims = locks::find(helper, absolute(&self.file)?);
+            let claims = match within(ANSWER_GRACE, claims, signals).await {
+                Answer::Reply(claims) => claims,
+                Answer::Interrupted(signal) => return Ok(End::Signal(signal)),
+                Answer::Failed(_) | Answer::None => Vec::new(),
+            };
+            let holders = claims.iter().filter(|claim| claim.holds && claim.kind == LockKind::File);
+            let names: Vec<_> = holders.filter_map(|claim| claim.owner.as_deref()).collect();
+            let names = match names[..] {
+                [] => String::new(),
+                [name] => format!(": {name}"),
+                [name, ..] => {
+                    format!(": {name} and {} more (see 'znode fs locks')", names.len() - 1)
+                }
+            };
+            self.say(&format!("another process holds the lock{names}"));
+        }
+        Ok(End::Code(self.conflict_exit_code))
     }
 
     fn variables(&self, fencing_token: Option<u64>) -> LateVariables {

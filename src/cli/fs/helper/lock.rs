@@ -21,7 +21,8 @@ use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use rustix::fs::FlockOperation;
 use rustix::net::RecvFlags;
-use znodefs::mount_request::{ask_leader, check_lock, fencing_token, prepare_lock};
+use znodefs::claims::Claim;
+use znodefs::mount_request::{ask_leader, check_lock, fencing_token, locks, prepare_lock};
 use znodefs::program::handover::CHECK_INTERVAL;
 use znodefs::recipe::boot_time;
 use znodefs::recipe::lease::Lease;
@@ -129,6 +130,25 @@ pub fn record() -> Result<RecordReply> {
 /// Unlike a close, this returns only when others can get the lock.
 pub fn release() -> Result<()> {
     HELD.get().map_or(Ok(()), |lock| lock.file.unlock().to("release the lock"))
+}
+
+/// Sends the claims at and below a path.
+pub fn list(request: link::Locks, replier: &Replier<link::Locks>) -> Result<Option<Claim>> {
+    let path = Path::new(&request.0);
+    // The check comes first: an open or a request could mean something else to another file.
+    let (directory, name) = if path.is_dir() {
+        (Directory::open(path)?, ".".into())
+    } else {
+        Directory::of_file(path)?
+    };
+    let top = File::open(directory.path().join(name)).to("open")?;
+    if MountId::of(&top)? != directory.mount {
+        return Err(Error::NotOnMount);
+    }
+    for claim in locks(&top).to("list the locks")? {
+        replier.send(Some(claim));
+    }
+    Ok(None)
 }
 
 /// Returns when the keeper has exited. If `znode` has died, the keeper needs the notices until it has
