@@ -11,6 +11,7 @@ pub mod held_lock;
 mod keeper;
 mod process_tree;
 pub mod protocol;
+pub mod registered;
 pub mod rerun;
 pub mod signals;
 mod terminal;

@@ -20,7 +20,7 @@ const LISTED_MAX: usize = 64;
 /// clients goes unreported.
 const FILES_MAX: usize = 10_000;
 
-const ADVICE: &str = "create it again; 'znode register' does so by itself";
+const ADVICE: &str = "create it again; 'znode fs register' does so by itself";
 
 /// The ephemeral files of this mount, live and expired. No I/O; time is an input.
 #[derive(Default, Serialize, Deserialize, Clone)]

@@ -2,6 +2,7 @@
 
 mod flock;
 mod locks;
+mod register;
 mod watch;
 mod write;
 
@@ -23,7 +24,7 @@ use crate::cli::supervise::signals::{self, Signals};
 /// Extra time for a last answer: after the deadline of `-w`, and for a release.
 const ANSWER_GRACE: Duration = Duration::from_secs(2);
 
-/// Lock, write and watch files on a mount, safely through outages
+/// Lock, write, watch and register files on a mount, safely through outages
 ///
 /// These commands take ordinary paths and use only the mount, so any user can run them without a
 /// key. They refuse a path that is not on a mount. Signals end them in an outage too.
@@ -44,6 +45,7 @@ enum Command {
     Locks(locks::LocksCommand),
     Write(write::WriteCommand),
     Watch(watch::WatchCommand),
+    Register(register::RegisterCommand),
 }
 
 /// How a command ends. It is applied after the helper has ended, since a signal runs no cleanup.
@@ -65,6 +67,7 @@ impl FsCommand {
             Command::Locks(locks) => locks.run(&helper, &mut signals).await?,
             Command::Write(write) => write.run(&helper, &mut signals).await?,
             Command::Watch(watch) => watch.run(&helper, &mut signals).await?,
+            Command::Register(register) => register.run(&helper, &mut signals).await?,
         };
         drop(helper);
         Ok(match end {

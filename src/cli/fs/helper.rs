@@ -6,6 +6,7 @@
 
 mod lock;
 mod place;
+mod register;
 mod watch;
 mod write;
 
@@ -113,6 +114,12 @@ fn serve(request: Request, file: Option<OwnedFd>, socket: OwnedFd) {
         }
         Request::Watch(request) => Replier::serve(request, socket, watch::follow),
         Request::Locks(request) => Replier::serve(request, socket, lock::list),
+        Request::CheckRegistration(request) => {
+            Replier::serve(request, socket, |check, _| register::check(check.0.as_ref()));
+        }
+        Request::Register(request) => Replier::serve(request, socket, |register, replier| {
+            register::keep(register.0.as_ref(), &file?.into(), replier)
+        }),
     }
 }
 

@@ -56,6 +56,8 @@ requests! {
     Store => (),
     Watch => WatchReply,
     Locks => Option<Claim>,
+    CheckRegistration => u64,
+    Register => RegisterReply,
 }
 
 /// Comes with the socket for the notices to the job's keeper.
@@ -130,6 +132,24 @@ pub enum WatchReply {
 /// Answered by each claim at and below a path, relative to that, and then by `None`.
 #[derive(Serialize, Deserialize)]
 pub struct Locks(pub OsString);
+
+/// Like [`Check`], for [`Register`].
+#[derive(Serialize, Deserialize)]
+pub struct CheckRegistration(pub OsString);
+
+/// Comes with a file that has the data. A [nudge](Replies::nudge) asks for [`RegisterReply::Ended`].
+#[derive(Serialize, Deserialize)]
+pub struct Register(pub OsString);
+
+#[derive(Serialize, Deserialize)]
+pub enum RegisterReply {
+    /// The file exists, for the first time.
+    Registered,
+    /// A message for the user.
+    Notice(String),
+    /// The file is gone.
+    Ended,
+}
 
 /// Dropping it ends the helper.
 pub struct Connection(Peer);

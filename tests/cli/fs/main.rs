@@ -8,5 +8,6 @@ mod limit;
 mod locks;
 mod once;
 mod outages;
+mod register;
 mod watch;
 mod write;

@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nix::sys::signal::Signal;
 use znodefs::client::{Client, Delivery, Error};
 use znodefs::recipe::{RecipeError, Registration, RegistrationNotice};
 use znodefs::{Acl, path};
@@ -15,8 +14,7 @@ use crate::cli::arguments::{
 };
 use crate::cli::connector::{Connector, close};
 use crate::cli::failure::{Failure, print_message};
-use crate::cli::supervise::child::{ChildCommand, CommandLine};
-use crate::cli::supervise::protocol::Extent;
+use crate::cli::supervise::registered::RegisteredJob;
 use crate::cli::supervise::signals::{self, Signals};
 use crate::cli::tree::privacy;
 
@@ -101,24 +99,15 @@ impl RegisterCommand {
         registration: &Registration,
         signals: &mut Signals,
     ) -> Result<ExitCode, Failure> {
-        let mut environment = connector.environment();
-        environment.push(("ZNODE_REGISTERED_PATH", registration.path()));
-        let line = CommandLine::new(&self.command, Extent::All, Signal::SIGTERM);
-        let mut child = ChildCommand::start(CommandLine { environment, ..line })?;
-        let mut gave_up = false;
-        loop {
-            tokio::select! {
-                exit = child.wait(signals) => return Ok(exit?.propagate()),
-                loss = registration.lost(), if !gave_up => {
-                    let reason = self.describe_loss(loss);
-                    gave_up = true;
-                    print_message(&format!(
-                        "{}: no longer registered: {reason}; the command continues",
-                        self.path
-                    ));
-                }
-            }
-        }
+        let job = RegisteredJob {
+            command: &self.command,
+            name: &self.path,
+            path: registration.path(),
+            environment: connector.environment(),
+            is_on_mount: false,
+        };
+        let lost = async { self.describe_loss(registration.lost().await) };
+        Ok(job.run(lost, signals).await?.propagate())
     }
 
     async fn register(

@@ -6,7 +6,7 @@
 mod metadata;
 
 use std::ffi::OsStr;
-use std::fs::File;
+use std::fs::{File, OpenOptions};
 use std::io::Seek;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -123,31 +123,47 @@ impl Target {
     }
 
     fn create_temporary(&self, old: Option<&Metadata>) -> Result<(File, tempfile::TempPath)> {
-        // No `O_EXCL`: in a lock area, it would make the file a lock. The name is random.
         let mut options = File::options();
-        options.write(true).create(true).truncate(true).custom_flags(libc::O_NOFOLLOW);
         let mut own_umask = None;
         if let Some(old) = old {
             options.mode(old.first_mode());
             own_umask = Some(umask(Mode::empty()));
         }
-        // tempfile's own errors have no error number.
-        let created = tempfile::Builder::new()
-            .prefix(&format!("{TEMPORARY_PREFIX}{}.", std::process::id()))
-            .rand_bytes(16)
-            .make_in(self.directory.path(), |path| Ok(options.open(path)));
+        let created = create_temporary(&self.directory, options, "");
         if let Some(mask) = own_umask {
             umask(mask);
         }
-        let (file, temporary) = created.to("create a temporary file")?.into_parts();
-        Ok((file.to("create a temporary file")?, temporary))
+        created
     }
 }
 
-/// Closes the file, since only a closed one can move to a name with a suffix.
-fn fill(mut file: File, mut value: &File) -> std::io::Result<()> {
+/// Creates a file with a random name, which ends with `suffix`.
+pub fn create_temporary(
+    directory: &Directory,
+    mut options: OpenOptions,
+    suffix: &str,
+) -> Result<(File, tempfile::TempPath)> {
+    // No `O_EXCL`: in a lock area or with a suffix, it would make the file a lock.
+    options.write(true).create(true).truncate(true).custom_flags(libc::O_NOFOLLOW);
+    // tempfile's own errors have no error number.
+    let created = tempfile::Builder::new()
+        .prefix(&format!("{TEMPORARY_PREFIX}{}.", std::process::id()))
+        .rand_bytes(16)
+        .suffix(suffix)
+        .make_in(directory.path(), |path| Ok(options.open(path)));
+    let (file, temporary) = created.to("create a temporary file")?.into_parts();
+    Ok((file.to("create a temporary file")?, temporary))
+}
+
+/// Copies a value into a file, and commits it.
+pub fn copy(mut file: &File, mut value: &File) -> std::io::Result<()> {
     value.rewind()?;
     std::io::copy(&mut value, &mut file)?;
-    file.sync_all()?;
+    file.sync_all()
+}
+
+/// Closes the file, since only a closed one can move to a name with a suffix.
+fn fill(file: File, value: &File) -> std::io::Result<()> {
+    copy(&file, value)?;
     Ok(nix::unistd::close(file)?)
 }

@@ -1,0 +1,203 @@
+//! Keeps an ephemeral file in existence. Start with [`keep`].
+//!
+//! The file is created as `TEMPORARY@fd`, filled and renamed. So it appears with its data, and ends
+//! with this process, however that ends. The mount answers the looks at it from its cache.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use znodefs::file_view::names::split_suffix;
+use znodefs::mount_request::ask_leader;
+use znodefs::recipe::boot_time;
+
+use super::place::{Directory, Status};
+use super::{Context, Error, Result, write};
+use crate::cli::fs::link::{Register, RegisterReply, Replier};
+
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The time between looks for the end of the file, after its close.
+const END_INTERVAL: Duration = Duration::from_millis(1);
+/// As for `znode register`, this outlasts the session of a predecessor that has crashed.
+const TIMEOUTS_TO_WAIT: u32 = 3;
+const LIFETIME: &str = "@fd";
+
+/// Our file.
+struct Entry {
+    file: File,
+    /// Keeps `path` valid.
+    _directory: Directory,
+    path: PathBuf,
+    status: Status,
+    session: Option<String>,
+    czxid: String,
+}
+
+enum Attempt {
+    Created(Box<Entry>),
+    /// The name is ephemeral, and belongs to this session.
+    Taken {
+        session: String,
+        session_timeout: Duration,
+    },
+}
+
+enum State {
+    /// It exists, or no server says otherwise.
+    Present,
+    /// Its session or its mount has ended.
+    Expired,
+    Deleted,
+}
+
+/// Finds the mistakes that should keep the data from being read. Returns the longest value.
+pub fn check(path: &Path) -> Result<u64> {
+    if path.file_name().and_then(|name| split_suffix(name.to_str()?)).is_some() {
+        return Err(Error::Refused("has a suffix (leave it out: the file is ephemeral)".into()));
+    }
+    Ok(Directory::nearest(path.parent().unwrap_or(path))?.0.value_length_max())
+}
+
+/// Creates the file, and creates it again in each new session. Fails if another client deletes it.
+pub fn keep(path: &Path, data: &File, replier: &Replier<Register>) -> Result<RegisterReply> {
+    let is_over = |pause| replier.pause(pause, None).unwrap_or(true);
+    let mut last_message = String::new();
+    let mut say = |message: String| {
+        if std::mem::replace(&mut last_message, message.clone()) != message {
+            replier.send(RegisterReply::Notice(message));
+        }
+    };
+
+    let started = boot_time();
+    let mut has_registered = false;
+    loop {
+        match Entry::create(path, data) {
+            Ok(Attempt::Created(entry)) => {
+                if std::mem::replace(&mut has_registered, true) {
+                    say("registered again in a new session".into());
+                } else {
+                    replier.send(RegisterReply::Registered);
+                }
+                if !entry.outlive(is_over)? {
+                    return Ok(RegisterReply::Ended);
+                }
+                say("the session has ended; registering again".into());
+                continue;
+            }
+            Ok(Attempt::Taken { session, session_timeout }) => {
+                if !has_registered && boot_time() > started + TIMEOUTS_TO_WAIT * session_timeout {
+                    return Err(Error::Refused(format!("still owned by session {session}")));
+                }
+                say(format!("owned by session {session}; waiting until it is deleted"));
+            }
+            // Another client has been faster, which the mount is about to learn.
+            Err(error) if error.is(Errno::EEXIST) => {}
+            Err(error) if has_registered => say(format!("{error}; waiting")),
+            Err(error) => return Err(error),
+        }
+        if is_over(RETRY_PAUSE) {
+            return Ok(RegisterReply::Ended);
+        }
+    }
+}
+
+impl Entry {
+    fn create(path: &Path, data: &File) -> Result<Attempt> {
+        create_parents(path)?;
+        let (directory, name) = Directory::of_file(path)?;
+        let status = directory.required_status()?;
+        let path = directory.path().join(name);
+        match attribute(&path, "ephemeral_owner") {
+            Ok(session) if session == "0x0" => {
+                return Err(Error::Refused("exists, and is not ephemeral (remove it)".into()));
+            }
+            Ok(session) => {
+                return Ok(Attempt::Taken { session, session_timeout: status.session_timeout()? });
+            }
+            Err(error) if error.is(Errno::ENOENT) || error.is(Errno::ESTALE) => {}
+            Err(error) => return Err(error),
+        }
+
+        let (file, mut temporary) = write::create_temporary(&directory, File::options(), LIFETIME)?;
+        temporary.disable_cleanup(true);
+        let temporary = temporary.as_os_str().as_bytes();
+        let temporary = &temporary[..temporary.len() - LIFETIME.len()];
+        let session = Some(attribute(Path::new(OsStr::from_bytes(temporary)), "ephemeral_owner")?);
+        write::copy(&file, data).to("write")?;
+        renameat2(AT_FDCWD, temporary, AT_FDCWD, &path, RenameFlags::RENAME_NOREPLACE)
+            .to("rename the temporary file")?;
+        let czxid = attribute(&path, "czxid")?;
+        let entry = Entry { file, _directory: directory, path, status, session, czxid };
+        Ok(Attempt::Created(Box::new(entry)))
+    }
+
+    /// Returns true when the file has expired. Deletes it and returns false when `is_over` says so.
+    fn outlive(self, is_over: impl Fn(Duration) -> bool) -> Result<bool> {
+        while !is_over(LOOK_INTERVAL) {
+            match self.state() {
+                Ok(State::Expired) => return Ok(true),
+                Err(error) if error.is_of_dead_mount() => return Ok(true),
+                Ok(State::Deleted) => {
+                    return Err(Error::Refused("another client deleted it".into()));
+                }
+                Ok(State::Present) | Err(_) => {}
+            }
+        }
+
+        // Unlike an unlink, the close cannot hit a successor. But it does not wait for the servers.
+        let Entry { file, path, czxid, status, _directory, .. } = self;
+        drop(file);
+        while matches!(status.connected_session(), Ok(Some(_)))
+            && attribute(&path, "czxid").is_ok_and(|found| found == czxid)
+        {
+            std::thread::sleep(END_INTERVAL);
+        }
+        Ok(false)
+    }
+
+    fn state(&self) -> Result<State> {
+        let of_session = || -> Result<_> {
+            Ok(match self.status.connected_session()? {
+                None => Some(State::Present),
+                session => (session != self.session).then_some(State::Expired),
+            })
+        };
+        if let Some(state) = of_session()? {
+            return Ok(state);
+        }
+        match attribute(&self.path, "czxid") {
+            Ok(czxid) if czxid == self.czxid => return Ok(State::Present),
+            Err(error) if !error.is(Errno::ENOENT) => return Err(error),
+            _ => {}
+        }
+        // A server reports the deletions of an expiring session before it closes the connection.
+        ask_leader(&self.file).to("ask the leader")?;
+        Ok(of_session()?.unwrap_or(State::Deleted))
+    }
+}
+
+/// Creates the missing directories above a file, and none on the local disk.
+fn create_parents(path: &Path) -> Result<()> {
+    let (directory, missing) = Directory::nearest(path.parent().unwrap_or(path))?;
+    if missing.components().any(|name| name == Component::ParentDir) {
+        return Err(Errno::ENOENT).to("open the directory");
+    }
+    if missing.as_os_str().is_empty() {
+        return Ok(());
+    }
+    // With EEXIST, the caller would wait for another registration.
+    std::fs::create_dir_all(directory.path().join(missing))
+        .map_err(|error| Error::Refused(format!("cannot create its directory: {error}")))
+}
+
+/// Reads a field of a znode's stat.
+fn attribute(path: &Path, field: &str) -> Result<String> {
+    let mut value = [0; 32];
+    let length = rustix::fs::lgetxattr(path, format!("user.znode.{field}"), &mut value);
+    Ok(String::from_utf8_lossy(&value[..length.to("read the file's attributes")?]).into_owned())
+}
