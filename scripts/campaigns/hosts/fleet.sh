@@ -61,7 +61,7 @@ all_work() {
     local host
     for host in "${webs[@]}"; do
         within 120 answers "$host" 403
-        within 60 on "$host" 'for unit in worker report.timer deny.path plain.path; do systemctl is-active $unit; done'
+        within 60 on "$host" 'for unit in worker report.timer deny.service plain.path; do systemctl is-active $unit; done'
         on "$host" '! journalctl --boot --quiet --grep "ordering cycle"'
     done
     rm -f "$share"/{holder,reported,plain-*}

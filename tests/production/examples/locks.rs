@@ -136,6 +136,16 @@ fn znode_fs_flock_runs_a_job_on_one_host_at_a_time() {
     check(PAGE, "Locks in shell scripts", KILLS);
 }
 
+/// With one of its two places taken, it is a lock like the others.
+#[test]
+fn a_limit_leaves_one_place_beside_a_job_that_stays() {
+    let fleet = Fleet::start();
+    let lock = Lock::new(&fleet, &script(PAGE, "Run a few jobs at a time"), "deploy");
+    let staying = lock.acquire(&fleet, HEALTHY, "sleep 1000");
+    lock.keeps_its_promises(&fleet, KILLS);
+    assert!(!staying.is_over());
+}
+
 #[test]
 fn flock_runs_a_job_on_one_host_at_a_time() {
     check(PAGE, "Lock with flock", KILLS);

@@ -4,7 +4,7 @@
 use znodefs_tests::wait_until;
 
 use super::fleet::{FAULTY, Fleet, HEALTHY, rounds};
-use super::pages::{line, script, through};
+use super::pages::{line, read, script, through};
 use super::run::LIMIT;
 
 #[test]
@@ -30,6 +30,26 @@ fn an_update_after_an_expiry_does_not_make_a_member_permanent() {
             |(): &()| assert!(examples.iter().all(|(_, path)| fleet.stat(path).is_none()));
         fleet.outage(update_all, are_gone);
         update_all();
+    }
+}
+
+#[test]
+fn a_registration_comes_back_and_ends_with_a_killed_service() {
+    let fleet = Fleet::start();
+    let script = line(&read("docs/mount.md"), "znode fs register -d");
+    let script = script.replace("run-server", "sh -c 'echo serving; exec sleep 1000'");
+    let members = || fleet.ok(HEALTHY, "cat web/* 2> /dev/null || :");
+    for _ in 0..rounds() {
+        let service = fleet.run(FAULTY, &script);
+        service.wait_for("serving");
+        fleet.interrupt();
+        assert_eq!(members(), "10.0.0.1:80\n");
+
+        fleet.outage(|| (), |()| assert_eq!(members(), ""));
+        service.wait_until("the registration is back", || members() == "10.0.0.1:80\n");
+        service.kill_all();
+        service.finish();
+        wait_until("the registration ends", LIMIT, || fleet.ok(HEALTHY, "ls -A web").is_empty());
     }
 }
 
