@@ -6,6 +6,7 @@ mod elections;
 mod events;
 mod failover;
 mod fleet;
+mod fs;
 mod growth;
 mod handshakes;
 mod history;
@@ -27,6 +28,7 @@ fn main() -> Result<()> {
         "events" => events::run(),
         "failover" => failover::run(),
         "fleet" => fleet::run(),
+        "fs" => fs::run(),
         "growth" => growth::run(),
         "handshakes" => handshakes::run(),
         "history" => history::run(),
