@@ -41,8 +41,8 @@ impl Fleet {
     }
 
     /// Starts hosts whose calls fail in an outage.
-    pub fn with_default_options() -> Fleet {
-        Fleet::new(Random::announced(), &[])
+    pub fn with_soft_mounts() -> Fleet {
+        Fleet::new(Random::announced(), &["-o", "soft"])
     }
 
     fn new(random: Random, options: &[&str]) -> Fleet {

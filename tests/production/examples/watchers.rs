@@ -28,7 +28,7 @@ fn publish(fleet: &Fleet) -> String {
 
 #[test]
 fn watchers_end_up_with_the_newest_value() {
-    let fleet = Fleet::with_default_options();
+    let fleet = Fleet::with_soft_mounts();
     fleet.install("watch");
     let first = publish(&fleet);
     fleet.ok(FAULTY, "");

@@ -159,12 +159,12 @@ async fn a_listing_of_changes_leaves_out_unchanged_readable_children() {
 }
 
 #[tokio::test]
-async fn a_filter_beyond_the_limit_becomes_the_standard_watch() {
+async fn a_filter_beyond_the_limit_follows_everything() {
     let server = Znoded::configured("", "");
     let watcher = Watcher::start(&server.address()).await;
     let paths: Vec<_> = (0..=1 << 15).map(|it| filter::request_path(&format!("/{it}"))).collect();
     for batch in paths.chunks(1024) {
-        assert!(watcher.client.is_filtered());
+        assert!(!watcher.client.has_filter_overflowed());
         let reads = batch.iter().map(|path| Request::GetData { path, watch: false });
         watcher.client.submit(&Request::MultiRead(reads.collect())).await.unwrap();
         if monitored(&server, "zk_limited_watches") > 0 {
@@ -176,8 +176,8 @@ async fn a_filter_beyond_the_limit_becomes_the_standard_watch() {
         writer.create(path, None);
     }
     assert_eq!(watcher.events().await, "+/a +/a/b");
-    assert!(!watcher.client.is_filtered());
-    assert_eq!(monitored(&server, "zk_followed_directory_count"), 0);
+    assert!(watcher.client.is_filtered() && watcher.client.has_filter_overflowed());
+    assert_eq!(monitored(&server, "zk_followed_directory_count"), 2, "the root and the wildcard");
     assert_eq!(monitored(&server, "zk_watch_count"), 1);
 }
 

@@ -44,8 +44,9 @@ fn a_redirection_is_one_commit_in_each_shell() {
             let script = script.replace("$SH", shell);
             expect_commits(&server, &mount, (shell, &script), 1);
         }
-        // The third commit reports the last close.
-        expect_commits(&server, &mount, (shell, "exec 3> f; echo a >&3; echo b >&3"), 3);
+        // A further commit reports the last close, with which ksh ends the last command.
+        let commits = if shell == "ksh" { 2 } else { 3 };
+        expect_commits(&server, &mount, (shell, "exec 3> f; echo a >&3; echo b >&3"), commits);
     }
 }
 

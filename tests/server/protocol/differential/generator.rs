@@ -366,7 +366,7 @@ impl Generator {
             flags = self.pick(&[0, 1, 4, 5, 7, -1]);
             op_code = self.pick(&[Create, Create2, CreateContainer, CreateTtl]);
         }
-        let ttl_ms = match self.pick(&[1, 1000, 100_000, 0, -1, 1 << 39, 1 << 40]) {
+        let ttl_ms = match self.pick(&[1 << 22, 1 << 32, 100_000_000, 0, -1, 1 << 39, 1 << 40]) {
             // ZooKeeper commits this request, and stops serving when it applies it.
             -1 if op_code == OpCode::CreateTtl && !matches!(flags, 5 | 6) => 0,
             other => other,
