@@ -95,9 +95,15 @@ impl Znode {
         self.stat.czxid == zxid && Metadata::of(&self.acl).created == Some(Created::Whole)
     }
 
-    /// Returns whether the znode has a value, and has lost its last child. It is a file again then.
+    /// Returns whether a znode that a mount has made as a file has lost its last child. A queue with
+    /// `@data` has the same stat when it runs empty, and `mv item queue` would overwrite a file.
     pub(crate) fn is_file_again(&self) -> bool {
-        self.stat.data_length > 0 && self.stat.num_children == 0 && self.stat.cversion != 0
+        let was_file = || {
+            let Metadata { created, mode, .. } = Metadata::of(&self.acl);
+            created.is_some() || mode.is_some_and(|mode| mode & libc::S_IFMT == libc::S_IFREG)
+        };
+        let Stat { data_length, num_children, cversion, .. } = self.stat;
+        data_length > 0 && num_children == 0 && cversion != 0 && was_file()
     }
 
     /// Returns whether a znode appears as a file, link or directory. `held_directory` is the czxid

@@ -115,9 +115,15 @@ fn a_file_that_loses_its_last_child_is_a_file_again_on_every_mount() {
     shows(&here, "grep -x v f");
     shows(&there, "grep -x v f");
 
-    // Directories with data can still be copied and removed, in any order of their entries.
-    here.sh("mkdir d; echo v > d/@data; mkdir d/a; cp -r d e; rm -r d; cat e/@data").ok();
-    here.sh("exec 3< e; rmdir e/a; rm e/@data; rmdir e").ok();
+    here.sh("mkdir f@dir/child; exec 3< f; rmdir f/child; rm f/@data; rmdir f").ok();
+
+    // A directory with data stays one.
+    here.sh("mkdir q; echo about > q/@data; echo 1 > q/first").ok();
+    there.sh("sync -d .; rm q/first").ok();
+    assert_eq!(
+        here.sh("sync -d .; echo 2 > item; mv item q; cat q/@data q/item").ok(),
+        "about\n2\n"
+    );
 }
 
 #[test]
