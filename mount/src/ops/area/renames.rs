@@ -70,24 +70,25 @@ pub(crate) async fn adapt_lifetime(
     Ok(if becomes_ordinary { Lifetime::BecomesPersistent } else { Lifetime::Continues })
 }
 
-/// Gives a permanent file the lifetime of its new name, as in `sed -i member`. Returns whether the
-/// name has one.
+/// Gives a file that is not ephemeral the lifetime of the name that it replaces, as in `sed -i member`.
+/// Returns whether its lifetime changes.
 fn inherit_lifetime(
     fs: &Filesystem,
     source: &mut MovedZnode,
     path: &str,
     replaced: Option<&Znode>,
 ) -> bool {
-    let is_permanent =
-        source.stat.ephemeral_owner == SessionId(0) && Metadata::of(&source.acl).expiry.is_none();
-    if !is_permanent || source.is_directory() {
+    if source.stat.ephemeral_owner != SessionId(0) || source.is_directory() {
         return false;
     }
+    let has_ttl = Metadata::of(&source.acl).expiry.is_some();
     let (owner, marks) = match replaced {
-        Some(target) if target.has_lifetime() => {
+        Some(target) if target.has_lifetime() || has_ttl => {
             (target.stat.ephemeral_owner, Metadata::of(&target.acl))
         }
-        None if fs.locks.has_expired(path) => (fs.tree.session_id(), Metadata::default()),
+        None if !has_ttl && fs.locks.has_expired(path) => {
+            (fs.tree.session_id(), Metadata::default())
+        }
         _ => return false,
     };
     // Only a lock takes the place of a lock in an area.
