@@ -513,7 +513,7 @@ impl Committer {
         self.incomplete.lock().kept(&inode.path, &inode.znode.stat, content.stat.mzxid);
 
         for other in self.files.of(file.inode) {
-            if matches!(commit, Commit::Replace(_)) {
+            if !matches!(commit, Commit::Modify { changes, .. } if changes.is_append()) {
                 // A later close of this mount may replace this value.
                 let closed_at = &mut other.state().closed_at;
                 closed_at.zxid = closed_at.zxid.max(content.stat.mzxid);

@@ -11,7 +11,7 @@ use znodefs::client::Operations;
 use super::Committer;
 use crate::failure::{Failure, Result, Unless};
 use crate::files::FileHandle;
-use crate::files::open_file::ClosedAt;
+use crate::files::open_file::{ClosedAt, Commit};
 use crate::tree::NO_WATCH;
 use crate::tree::{Content, Target};
 
@@ -23,26 +23,49 @@ impl Committer {
         file.state().closed_at = closed_at;
     }
 
-    /// Replaces a value, unless the commit has waited for a server while another host has written.
-    pub(super) async fn replace_after_close(
+    /// Like [`Committer::send`], but fails if the commit has waited for a server while another host has
+    /// written. Only an append is still made then.
+    pub(super) async fn send_after_close(
+        &self,
+        file: &FileHandle,
+        target: &Target,
+        commit: &Commit,
+    ) -> Result<Content> {
+        match commit {
+            Commit::Replace(data) => return self.replace_after_close(file, target, data).await,
+            Commit::Modify { changes, .. } if !changes.is_append() && self.has_waited(file) => {
+                self.tree.catch_up().await?;
+                let found = self.tree.content_of(target).await?;
+                let value = found.data.unwrap_or_default();
+                let is_newer = found.stat.mzxid > file.state().closed_at.zxid;
+                if is_newer && changes.apply(&value) != value {
+                    return Err(overtaken(target));
+                }
+            }
+            Commit::Modify { .. } | Commit::ReadModify { .. } => {}
+        }
+        self.send(file.inode, target, commit).await
+    }
+
+    fn has_waited(&self, file: &FileHandle) -> bool {
+        self.closes.has_kept() || self.tree.event_gaps() != file.state().closed_at.event_gaps
+    }
+
+    async fn replace_after_close(
         &self,
         file: &FileHandle,
         target: &Target,
         data: &Bytes,
     ) -> Result<Content> {
         let closed_at = file.state().closed_at;
-        let has_waited =
-            || self.closes.has_kept() || self.tree.event_gaps() != closed_at.event_gaps;
         let mut stat = self.cache.inode(file.inode)?.znode.stat;
         loop {
             self.check_not_replaced(file.inode, target)?;
-            if stat.mzxid > closed_at.zxid && has_waited() {
+            if stat.mzxid > closed_at.zxid && self.has_waited(file) {
                 // The value may be that of our own attempt, which has timed out.
                 let found = self.tree.content_of(target).await.unless(NoAuth)?;
                 if found.and_then(|found| found.data).as_ref() != Some(data) {
-                    let reason = "another client has written the file after its close, while \
-                                  this mount waited for a server";
-                    return Err(Failure::explained(Errno::ESTALE, &target.path, reason));
+                    return Err(overtaken(target));
                 }
             }
             // The condition matters if the connection breaks now, and the request is sent again.
@@ -50,7 +73,7 @@ impl Committer {
             if let Some(content) = set.await? {
                 return Ok(content);
             }
-            let found = if has_waited() {
+            let found = if self.has_waited(file) {
                 self.tree.exists(&target.path, NO_WATCH).await.unless(NoAuth)?
             } else {
                 None
@@ -61,4 +84,9 @@ impl Committer {
             }
         }
     }
+}
+
+fn overtaken(target: &Target) -> Failure {
+    let reason = "another client has written the file while this mount waited for a server";
+    Failure::explained(Errno::ESTALE, &target.path, reason)
 }

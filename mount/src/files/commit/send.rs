@@ -26,10 +26,10 @@ impl Committer {
         commit: &Commit,
         stage: CommitKind,
     ) -> Result<Content> {
-        let result = match (stage, commit) {
-            (CommitKind::Interim, _) => Box::pin(self.send_interim(file, target, commit)).await,
-            (_, Commit::Replace(data)) if self.closes.has_returned(file) => {
-                Box::pin(self.replace_after_close(file, target, data)).await
+        let result = match stage {
+            CommitKind::Interim => Box::pin(self.send_interim(file, target, commit)).await,
+            _ if self.closes.has_returned(file) => {
+                Box::pin(self.send_after_close(file, target, commit)).await
             }
             _ => self.send(file.inode, target, commit).await,
         };

@@ -247,18 +247,18 @@ fn the_holder_of_a_lock_can_close_a_written_file_by_exec() {
 
 #[test]
 fn by_default_a_late_commit_is_made_unless_another_host_has_written_since() {
-    let host = Host::new("timeout=30", "echo old | tee w/kept w/overtaken");
-    let scripts = ["kept", "overtaken"]
-        .map(|name| start(&host, &format!("(gen late >w/{name}); echo ended")));
+    let host = Host::new("timeout=30", "echo old | tee w/kept w/overtaken w/part");
+    let scripts = [">w/kept", ">w/overtaken", "1<>w/part"]
+        .map(|output| start(&host, &format!("(gen late {output}); echo ended")));
     host.cut();
     host.go_on();
     for script in &scripts {
         script.wait_for("ended");
     }
     let listing = host.start("echo e/*");
-    host.server.mount(&[]).sh("echo newer > w/overtaken").ok();
+    host.server.mount(&[]).sh("echo newer | tee w/overtaken w/part").ok();
     host.link.mend();
     listing.wait_for("e/b");
-    assert_eq!(at_last(&host, "cat w/kept w/overtaken"), "late newer\n");
+    assert_eq!(at_last(&host, "cat w/kept w/overtaken w/part"), "late newer newer\n");
     host.mount.sh("grep 'written to /w/overtaken was lost' @status/problems").ok();
 }
