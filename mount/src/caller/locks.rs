@@ -6,6 +6,7 @@ use nix::unistd::{Pid, getpgid};
 use procfs_core::process::{Stat, StatFlags};
 use serde::{Deserialize, Serialize};
 
+use super::processes::TICK;
 use super::status_of;
 use super::{Caller, descriptors, is_in_proc, numbers_in, stat_of};
 use crate::kernel::RawPid;
@@ -51,14 +52,18 @@ impl Caller {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Job {
     group: i32,
-    /// The process's start time and PID, which order processes by age.
+    /// The time and the last PID when the script wrote its PID. Older processes of the group are no
+    /// jobs of the lock, and may be waiting for it.
     start: (u64, i32),
 }
 
 impl Job {
     pub(crate) fn of(process: Caller) -> Option<Job> {
-        stat_of(process.thread)
-            .map(|stat| Job { group: stat.pgrp, start: (stat.starttime, stat.pid) })
+        let group = stat_of(process.thread)?.pgrp;
+        let ticks = znodefs::recipe::boot_time().as_millis() / TICK.as_millis();
+        let load = std::fs::read_to_string("/proc/loadavg").ok()?;
+        let last_pid = load.split_whitespace().last()?.parse().ok()?;
+        Some(Job { group, start: (ticks as u64, last_pid) })
     }
 
     /// Returns a younger process of the group that has lost its parent.

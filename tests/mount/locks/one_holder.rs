@@ -90,3 +90,15 @@ fn what_is_copied_into_an_area_outlives_the_mount_and_a_lock_of_mv_does_not() {
     let left = server.mount(&[]).sh("cd run; find * ! -type d | sort | xargs; test ! -e lock").ok();
     assert_eq!(left, "copied moved packed/f packed/link tree/sub/f\n");
 }
+
+#[test]
+fn a_lock_in_an_area_does_not_pass_to_a_sibling_that_waits_for_it() {
+    let server = Znoded::start();
+    let mount = server.mount(&[]);
+    mount.sh(&create_area(&server)).ok();
+    let script = "sh -c 'until [ -e go ]; do sleep 0.1; done; mkdir run/lock; echo $$ > run/lock/pid; mkdir held' &
+        timeout --foreground 60 sh -c 'until [ -e held ] && mkdir run/lock; do sleep 0.1; done; mkdir next' &";
+    mount.sh(&format!("exec >/dev/null 2>&1; {script}")).ok();
+    mount.sh("mkdir go").ok();
+    wait_until("the waiter gets the lock", LIMIT, || mount.sh("test -e next").code == 0);
+}
