@@ -81,6 +81,10 @@ impl Caller {
             return false;
         }
         let arguments = self.arguments();
+        // tar names its archive anywhere. The other arguments of cp are sources.
+        if self.command().ends_with("tar") {
+            return !arguments.iter().any(|argument| argument.ends_with(name));
+        }
         let target = arguments.iter().rfind(|argument| !argument.starts_with('-'));
         target.and_then(|path| path.trim_end_matches('/').rsplit('/').next()) != Some(name)
     }

@@ -81,7 +81,11 @@ fn a_copied_name_with_a_suffix_is_refused() {
         assert!(said.contains("backup@fd") && said.contains("root@container"), "{said}");
         assert_eq!(mount.sh(&format!("ls {to}")).ok(), "a@b.c\n");
     }
-    mount.sh(&format!("cp {disk}/t/a@b.c x@eph; mv tar/a@b.c job-@seq; ls job-0*")).ok();
+    mount
+        .sh(&format!(
+            "cp {disk}/t/a@b.c x@eph; tar cf job-@seq tar; mv tar/a@b.c job-@seq; ls job-0*"
+        ))
+        .ok();
     assert_ne!(WireClient::connect(&server.address()).stat("/x").unwrap().ephemeral_owner.0, 0);
 }
 
