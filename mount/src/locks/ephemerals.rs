@@ -82,6 +82,10 @@ impl Ephemerals {
 
     pub(super) fn deletion_reported(&mut self, path: &str) {
         self.deleted.extend(self.live.remove_entry(path));
+        // The names in a directory are removed with it.
+        if !self.expired.is_empty() {
+            self.expired.extract_if(format!("{path}/")..format!("{path}0"), |_, _| true).count();
+        }
     }
 
     /// Records that this mount has removed a file.

@@ -57,7 +57,7 @@ fn a_file_that_has_ended_with_its_session_comes_back_ephemeral() {
     let server = Znoded::start();
     let link = Proxy::of(&server.address());
     let mount = Mount::of(link.address(), &["-o", "timeout=4"]);
-    mount.sh("for name in written moved removed; do echo up > $name@eph; done").ok();
+    mount.sh("mkdir g; for name in written moved removed g/f; do echo up > $name@eph; done").ok();
     let mut client = WireClient::connect(&server.address());
     link.cut();
     wait_until("the session expires", SOON, || client.stat("/written").is_none());
@@ -65,8 +65,10 @@ fn a_file_that_has_ended_with_its_session_comes_back_ephemeral() {
     mount
         .sh("mkdir d; echo up > written; echo up > t; mv t moved; rm -f removed; echo up > removed")
         .ok();
-    let kinds = ["/written", "/moved", "/removed"].map(|znode| is_ephemeral(&mut client, znode));
-    assert_eq!(kinds, [true, true, false]);
+    mount.sh("rmdir g; mkdir g; echo data > g/f").ok();
+    let kinds =
+        ["/written", "/moved", "/removed", "/g/f"].map(|znode| is_ephemeral(&mut client, znode));
+    assert_eq!(kinds, [true, true, false, false]);
 }
 
 /// Returns a server that searches for expired znodes only once in a test.
@@ -75,6 +77,7 @@ fn with_ttls() -> Znoded {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "no TTL may end early")]
 fn a_ttl_ends_without_a_search_also_after_a_rename_or_a_replacement() {
     let server = with_ttls();
     let mount = server.mount(&[]);
