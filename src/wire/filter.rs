@@ -20,7 +20,7 @@
 //!   follows everything until it renews its filter. Replicas of 0.11 send one for [`PATH`] instead,
 //!   and return to the standard watch.
 //! - If a hard quota or the size of the tree limits a znode, the reply to its `sync`, and to a multi
-//!   that ends with its creation, ends with a long: the length up to which its data can grow.
+//!   that ends by creating or emptying it, ends with a long: the length up to which its data can grow.
 //! - `checkWatches` of [`renewal_path`]`(ROOT)` replaces the connection's filtered or standard watch
 //!   by a filtered one that follows nothing, but reports everything until `checkWatches` of
 //!   [`RENEWED_PATH`]. In between the client follows what it still needs, and so misses no change.

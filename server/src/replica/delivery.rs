@@ -33,6 +33,16 @@ struct LockedDatabase<'a> {
     watches: &'a mut WatchManager,
 }
 
+/// Returns the znode that a multi ends by creating or emptying, and that a mount is about to write.
+fn new_file(txn: &Txn) -> Option<&str> {
+    let TxnBody::Multi(changes) = &txn.body else { return None };
+    match changes.last()? {
+        TxnChange::Create { path, .. } => Some(path),
+        TxnChange::SetData { path, data: Some(data), .. } if data.is_empty() => Some(path),
+        _ => None,
+    }
+}
+
 fn put_limit(out: &mut BytesMut, length_max: Option<u64>) {
     if let Some(length) = length_max {
         out.put_u64(length);
@@ -142,14 +152,8 @@ impl Replica {
                 self.close_moved(&origin);
             }
             WaitingClient::ForTxn(origin) => {
-                let limit = match &txn.body {
-                    TxnBody::Multi(changes)
-                        if let Some(TxnChange::Create { path, .. }) = changes.last() =>
-                    {
-                        self.length_max(view, &origin.connection, path)
-                    }
-                    _ => None,
-                };
+                let limit =
+                    new_file(txn).and_then(|path| self.length_max(view, &origin.connection, path));
                 self.answer(view, &origin, txn.zxid, effects, |out| {
                     put_reply(txn, applied, out).map(|()| put_limit(out, limit))
                 });

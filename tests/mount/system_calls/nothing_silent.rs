@@ -21,9 +21,13 @@ fn a_write_over_a_hard_quota_fails_and_keeps_the_value() {
     let server = Znoded::configured("enforceQuota=true", "");
     let (mount, znode) = (server.mount(&[]), znode(&server));
     mount.sh(&format!("mkdir q; echo 12345 > q/f; {znode} quota set /q --hard-bytes 8")).ok();
-    for write in
-        ["echo 123456789 > q/f", "echo 123 >> q/f", "echo 123 > q/new", "truncate -s 9 q/f"]
-    {
+    for write in [
+        "echo 123456789 > q/f",
+        "echo 123 >> q/f",
+        "echo 123 > q/new",
+        "echo 123 > q/@data",
+        "truncate -s 9 q/f",
+    ] {
         mount.sh(write).fails("Disk quota exceeded");
     }
     assert_eq!(value(&server, "/q/f"), "12345\n");
