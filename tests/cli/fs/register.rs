@@ -112,5 +112,13 @@ fn mistakes_are_refused_before_the_command_runs() {
     assert_eq!(hosts.remote("ls -A . ~ | grep -c 'ran\\|new\\|^a$' || cat f"), "0\ndata\n");
 }
 
-soft_and_hard![the_file_lasts_as_long_as_the_command];
+fn an_updated_file_still_ends_with_the_command(hosts: &mut Hosts) {
+    for name in ["web/a", "web/a@eph"] {
+        let update = format!("sh -c 'znode fs write {name} echo two && cat web/a'");
+        assert_eq!(hosts.sh(&format!("znode fs register -d one web/a {update}")).ok(), "two\n");
+        assert_eq!(hosts.remote("ls -A web"), "");
+    }
+}
+
+soft_and_hard![the_file_lasts_as_long_as_the_command, an_updated_file_still_ends_with_the_command];
 soft_and_hard![super::SHORT_SESSION; the_file_comes_back_after_an_outage_or_a_restart];

@@ -34,7 +34,7 @@ type Reading = JoinHandle<io::Result<File>>;
 /// failed. For that reason an empty standard input is refused, while CMD may print nothing.
 ///
 /// The mode, owner and extended attributes of FILE stay, or the command refuses. A symbolic link is
-/// followed. FILE may end with @eph, @seq or @ttl; an ephemeral file is refused without its suffix.
+/// followed. FILE may end with @eph, @seq or @ttl, and keeps its lifetime without a suffix.
 /// If the caller has lost a lock on this mount, the write fails, as mv does.
 ///
 /// The value goes through a file .znode-write.* beside FILE, which can stay after SIGKILL or an

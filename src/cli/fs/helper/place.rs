@@ -114,10 +114,19 @@ impl Directory {
     }
 
     pub fn value_length_max(&self) -> u64 {
+        self.ask_value_length_max().unwrap_or(VALUE_LENGTH_MAX)
+    }
+
+    /// Returns false for a mount of 0.11, on which a rename makes its target permanent.
+    pub fn keeps_lifetimes(&self) -> bool {
+        self.ask_value_length_max().is_ok()
+    }
+
+    fn ask_value_length_max(&self) -> std::io::Result<u64> {
         // Every user may open `@status`, also in an outage.
         let status = self.status().ok().flatten();
         let asked = File::open(path_of(status.as_ref().map_or(&self.file, |status| &status.0)));
-        asked.and_then(|asked| mount_request::value_length_max(&asked)).unwrap_or(VALUE_LENGTH_MAX)
+        mount_request::value_length_max(&asked?)
     }
 }
 

@@ -8,7 +8,7 @@ mod metadata;
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io::Seek;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -80,7 +80,9 @@ impl Target {
 
     fn replace(&self, value: &File) -> Result<()> {
         let old = self.read_old()?;
-        if !self.has_suffix && old.as_ref().is_some_and(|old| old.is_ephemeral) {
+        let is_ephemeral = old.as_ref().is_some_and(|old| old.is_ephemeral);
+        let keeps_znode = is_ephemeral && self.directory.keeps_lifetimes();
+        if !self.has_suffix && is_ephemeral && !keeps_znode {
             let reason = "is ephemeral, and would become permanent (add @eph to the name)";
             return Err(Error::Refused(reason.into()));
         }
@@ -94,7 +96,9 @@ impl Target {
         // A file that has appeared meanwhile has metadata of its own to keep.
         let is_new = old.is_none() && self.existing.is_some();
         let flags = if is_new { RenameFlags::RENAME_NOREPLACE } else { RenameFlags::empty() };
-        match renameat2(AT_FDCWD, &*temporary, AT_FDCWD, &self.path, flags) {
+        // A rename to `@eph` makes a new znode, which would outlive the command of `fs register`.
+        let own = self.existing.as_ref().filter(|plain| keeps_znode && self.is_alias_of(plain));
+        match renameat2(AT_FDCWD, &*temporary, AT_FDCWD, own.unwrap_or(&self.path), flags) {
             Err(Errno::ETIMEDOUT) => {
                 let reason = "no answer from the servers; the value may have been stored";
                 return Err(Error::Refused(reason.into()));
@@ -107,6 +111,12 @@ impl Target {
         }
         temporary.disable_cleanup(true);
         Ok(())
+    }
+
+    /// Returns whether the name with its suffix shows the same inode, as it does for the file's host.
+    fn is_alias_of(&self, plain: &Path) -> bool {
+        let inode = |path: &Path| path.symlink_metadata().map(|found| found.ino()).ok();
+        inode(plain).is_some_and(|plain| Some(plain) == inode(&self.path))
     }
 
     fn read_old(&self) -> Result<Option<Metadata>> {
