@@ -221,7 +221,7 @@ fn the_watch_outlasts_an_outage(hosts: &mut Hosts) {
 #[test]
 fn a_directory_that_appears_just_before_an_outage_is_watched() {
     let mut server = Znoded::start();
-    let hosts = Hosts::of(&server.address(), &format!("fresh,{SHORT_SESSION}"));
+    let hosts = Hosts::of(&server.address(), &format!("soft,fresh,{SHORT_SESSION}"));
     hosts.sh("mkdir app").ok();
     let mut watcher =
         hosts.start("exec znode fs watch -r app sh -c 'cat app/a/f 2> /dev/null || echo none'");

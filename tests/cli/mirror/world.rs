@@ -37,7 +37,9 @@ pub fn view(root: &Path) -> std::io::Result<View> {
         let stat = fs::symlink_metadata(&full)?;
         let contents = if stat.is_dir() {
             for entry in fs::read_dir(&full)? {
-                paths.extend(Some(path.join(entry?.file_name())).filter(|it| it != Path::new(OWN)));
+                // A mount lists names that no disk can have.
+                let name = Some(entry?.file_name()).filter(|name| name.len() <= 255);
+                paths.extend(name.map(|name| path.join(name)).filter(|it| it != Path::new(OWN)));
             }
             String::new()
         } else if stat.is_symlink() {

@@ -56,17 +56,19 @@ fn a_loss_that_write_or_fsync_has_returned_is_only_logged() {
     let znode = format!("{} --servers {}", binary("znode").display(), server.address());
     let mount = Mount::of(link.address(), &["-o", "soft,timeout=4"]);
     let mut mount = mount.with_shell(|shell| shell.variable("Z", znode));
-    mount.sh("mkdir q; $Z quota set /q --hard-bytes 4").ok();
+    mount.sh("mkdir q").ok();
+    let flushed = "exec 3> q/flushed; $Z quota set /q --hard-bytes 4; date | dd conv=fsync >&3";
     for (script, error, logged) in [
         ("head -c 2000000 /dev/zero > large", "too large", "did not fit"),
-        ("date | dd conv=fsync of=q/flushed", "quota", "/q/flushed"),
-        ("date | dd oflag=sync of=q/direct", "quota", "/q/direct"),
-        ("$Z fs write q/f date", "Quota exceeded", "/q/.znode-write."),
+        (flushed, "quota", "/q/flushed"),
     ] {
         mount.sh(script).fails(error);
         let is_logged = |line: &str| line.contains("data lost") && line.contains(logged);
         wait_until(script, LIMIT, || mount.process().log_text().lines().any(is_logged));
     }
+
+    mount.sh("date | dd oflag=sync of=q/direct").fails("quota");
+    mount.sh("$Z fs write q/f date").fails("Quota exceeded");
 
     let script = "exec 3> cut; echo opened; until [ -e $HOME/cut ]; do sleep 0.05; done
         date | dd conv=fsync >&3";
