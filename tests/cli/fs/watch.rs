@@ -310,3 +310,16 @@ soft_and_hard![
     a_bind_mount_of_a_subdirectory_has_no_locks_and_ends_the_watch,
 ];
 soft_and_hard![super::SHORT_SESSION; the_watch_outlasts_an_outage];
+
+#[test]
+fn a_link_to_a_mount_that_hangs_does_not_stall_the_watch() {
+    let server = Znoded::start();
+    let hosts = Hosts::of(&server.address(), "timeout=20");
+    let link = znodefs_tests::Proxy::of(&server.address());
+    let other = znodefs_tests::Mount::of(link.address(), &["-o", "allow_other"]);
+    hosts.sh(&format!("mkdir app; echo first > app/f; ln -s {}/x app/far", other.display())).ok();
+    link.cut();
+    let watcher = hosts.start("exec znode fs watch app cat app/f");
+    watcher.wait_for("first");
+    change(&hosts, &watcher, "echo second > app/f", "second");
+}

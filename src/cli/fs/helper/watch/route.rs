@@ -28,6 +28,11 @@ impl Route {
 
     /// Follows a path. After a failure, the route has the steps so far.
     pub fn follow(&mut self, path: &Path) -> Result<()> {
+        self.follow_while(path, |_| true)
+    }
+
+    /// Like [`Route::follow`], but ends before a name that `may_enter` rejects.
+    pub fn follow_while(&mut self, path: &Path, may_enter: impl Fn(&Path) -> bool) -> Result<()> {
         let names = |path: &Path| path.iter().rev().map(OsString::from).collect::<Vec<_>>();
         let mut pending = names(path);
         let mut links = 0;
@@ -38,6 +43,8 @@ impl Route {
                 self.leave();
             } else if name == "/" {
                 self.end = name.into();
+            } else if !may_enter(&self.end.join(&name)) {
+                break;
             } else if name != "."
                 && let Some(target) = self.enter(name)?
             {

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, Reader, WatchFlags};
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use super::interests::{Interests, Part, WatchId};
 use super::route::Route;
@@ -146,9 +147,14 @@ impl Watches {
         let (Some(directory), Some(name)) = (link.parent(), link.file_name()) else {
             return Ok(());
         };
+        // Another mount may hang. Only those above this one can lead back to it.
+        let may_enter = |step: &Path| {
+            let device = cached_device(step);
+            device.is_none() || link.ancestors().any(|above| cached_device(above) == device)
+        };
         let resolve = || {
             let mut route = Route::at(directory);
-            let result = route.follow(Path::new(name));
+            let result = route.follow_while(Path::new(name), may_enter);
             (route, result)
         };
 
@@ -254,4 +260,11 @@ fn explain(errno: rustix::io::Errno) -> Error {
         Errno::EMFILE => limit("fs.inotify.max_user_instances"),
         errno => Error::Call { action: "watch", errno },
     }
+}
+
+/// Returns the device of a name, without asking the file system that is mounted there.
+fn cached_device(path: &Path) -> Option<(u32, u32)> {
+    let flags = AtFlags::STATX_DONT_SYNC | AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT;
+    let found = statx(CWD, path, flags, StatxFlags::empty()).ok()?;
+    Some((found.stx_dev_major, found.stx_dev_minor))
 }
