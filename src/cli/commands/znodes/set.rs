@@ -50,10 +50,13 @@ impl SetCommand {
     pub async fn run(self, client: &Client) -> Result<(), Failure> {
         let data = read_data(self.data.as_ref(), self.file.as_ref(), client.request_length_max())?;
         // A pipe does not show that its writer has failed.
-        if self.data.as_ref().is_some_and(|data| data == "-") && data.as_deref() == Some(b"") {
+        let is_piped = self.data.as_ref().is_some_and(|data| data == "-")
+            || self.file.as_ref().is_some_and(|file| file.as_os_str() == "/dev/stdin");
+        if is_piped && data.as_deref() == Some(b"") {
             return Err(Failure::failed(format!(
-                "{}: not set: standard input is empty (to store an empty value, run: znode set {} '')",
+                "{}: not set: standard input is empty (to store an empty value, run: znode set {}{} '')",
                 self.path,
+                if self.create { "--create " } else { "" },
                 shell_word(&self.path)
             )));
         }
