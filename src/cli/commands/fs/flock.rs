@@ -40,7 +40,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// on Apache ZooKeeper, and under sudo: write 'sudo znode fs flock', not 'znode fs flock FILE sudo'. If
 /// znode and its process job-keeper are killed at once, only the command's process group is killed.
 /// To protect a resource in these cases, let it reject a ZNODE_LOCK_ZXID lower than the highest it has
-/// seen.
+/// seen. That suits only an exclusive lock.
 ///
 /// With --once, FILE holds the last 64 KiB of keys, one a line. A command that fails, gets a signal
 /// through znode, or is killed before its key is recorded runs again at the next call. Give each job
