@@ -59,7 +59,7 @@ python_packages() {
     [ "${#missing[@]}" -eq 0 ] && return
     debian_packages python3-venv
     say "installing from PyPI into target/python: ${missing[*]}"
-    [ -x target/python/bin/python3 ] || /usr/bin/python3 -m venv target/python
+    [ -x target/python/bin/python3 ] || python3 -m venv target/python
     target/python/bin/python3 -m pip install --quiet --disable-pip-version-check "${missing[@]}"
 }
 
@@ -88,11 +88,11 @@ rust_program() {
 nextest_program() { rust_program cargo-nextest 0.9.132; }
 deny_program() { rust_program cargo-deny 0.19.0; }
 
-# Installs Curator, and kazoo with the libraries of its test suite.
+# Installs Curator, and kazoo with the libraries of its test suite, which uses classes that pyOpenSSL 26.2 has removed.
 client_programs() {
     debian_packages zookeeper libcurator-recipes-java default-jdk-headless openssl faketime python3-dev
-    python_packages kazoo==2.10.0 pure-sasl==0.6.2 pytest==9.2.0 gevent==26.9.0 eventlet==0.41.4 objgraph==3.7.0 \
-        pyopenssl==24.3.0 pyjks==20.0.0
+    python_packages kazoo==2.11.0 pure-sasl==0.6.2 pytest==9.2.0 gevent==26.9.0 eventlet==0.41.4 objgraph==3.7.0 \
+        pyopenssl==26.1.0 pyjks==20.0.0
 }
 
 # Installs Chromium, and Playwright to drive it.
@@ -116,7 +116,7 @@ unpack_package() {
 lint_programs() {
     debian_packages shellcheck libkrb5-dev libclang-dev
     deny_program
-    python_packages deno==2.9.8 ruff==0.17.8
+    python_packages deno==2.9.10 ruff==0.17.8
     PATH=$PATH:$PWD/target/python/bin
     mdbook_program
 }

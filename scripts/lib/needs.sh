@@ -73,9 +73,9 @@ install_needs() {
 
     if any '^(third_party_clients|coordination::locks)::'; then client_programs; fi
     if any 'kazoo|^(web::browser|coordination::library::locks|ensemble::(faults::read_only|membership::reconfig)|production::setup::running)::'; then
-        python_packages kazoo==2.10.0
+        python_packages kazoo==2.11.0
     fi
-    if any '^(inotify::programs|locks::libraries)::'; then python_packages watchdog==6.0.0 filelock==4.7.0 portalocker==4.5.0; fi
+    if any '^(inotify::programs|locks::libraries)::'; then python_packages watchdog==7.1.1 filelock==4.7.0 portalocker==4.5.0; fi
     if any '^web::browser::'; then browser_programs; fi
     if any '::nginx_'; then unpack_package nginx usr/sbin/nginx; fi
     if any '::pjdfstest::'; then cargo_tool pjdfstest 0.2.2; fi
