@@ -36,7 +36,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The tests mount, and create network namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     timeout-minutes: 360
     steps:

@@ -21,7 +21,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The tests mount, and create network namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     timeout-minutes: 180
     steps:
@@ -55,7 +55,7 @@ jobs:
   # Not a part of .ci/run, which must work without access to GitHub.
   advisories:
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1

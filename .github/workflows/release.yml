@@ -10,7 +10,7 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     # The programs need the glibc of this image, or a newer one.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1

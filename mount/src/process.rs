@@ -168,7 +168,7 @@ async fn mount_and_serve(plan: &MountPlan, guard: &mut Guard, readiness: Readine
     {
         let reason = format!("cannot write pid file {}: {error}", path.display());
         if is_new {
-            running.stop(&mut signals).await;
+            let _ = running.stop(&mut signals).await;
             return readiness.failed(&reason);
         }
         plan.warn(&reason);
@@ -191,7 +191,7 @@ async fn mount_and_serve(plan: &MountPlan, guard: &mut Guard, readiness: Readine
         && is_new
     {
         tracing::error!(%error, "the parent process has exited; unmounting");
-        running.stop(&mut signals).await;
+        let _ = running.stop(&mut signals).await;
         ExitCode::from(1)
     } else {
         running.log_start();

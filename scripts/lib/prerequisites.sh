@@ -39,7 +39,7 @@ is_present() {
         nodejs) has node ;;
         procps) has pgrep ;;
         systemd) has systemctl ;;
-        python3-venv) /usr/bin/python3 -c 'import ensurepip' ;;
+        python3-venv) python3 -c 'import ensurepip' ;;
         *) false ;;
     esac >/dev/null 2>&1
 }
@@ -118,7 +118,7 @@ conda_toolchain() {
 # need_rust [PACKAGE…]: installs a linker, the headers of OpenSSL and these packages. If Rust is missing or too old,
 # puts another one into the PATH of this script.
 need_rust() {
-    local minor_min=95 version minor toolchain problem='Rust not found'
+    local minor_min=100 version minor toolchain problem='Rust not found'
     local wanted=1.$minor_min.0 cargo_programs=${CARGO_HOME:-${HOME:-}/.cargo}/bin
     need_linux
     [[ $(ldd --version 2>&1) != musl* ]] || fail "znodefs needs glibc, and this system has musl: use a container with Debian"

@@ -1,6 +1,5 @@
 //! A small HTTP server for metrics, probes, the admin server and the console.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -70,7 +69,7 @@ pub async fn serve<F>(
     timeout: Duration,
     answer: impl Fn(Request<Incoming>) -> F,
 ) where
-    F: Future<Output = Result<Response<Body>, Infallible>>,
+    F: Future<Output = Result<Response<Body>, !>>,
 {
     let served = http1::Builder::new()
         .timer(TokioTimer::new())

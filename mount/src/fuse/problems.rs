@@ -2,7 +2,6 @@
 //! `@status/problems` and the log.
 
 use std::collections::HashSet;
-use std::convert::Infallible;
 use std::time::{Duration, UNIX_EPOCH};
 
 use znodefs::client::{Client, ConnectionFailure, FailureKind, SessionState};
@@ -91,7 +90,7 @@ fn expiry(client: &Client) -> Option<String> {
 }
 
 /// Logs the problems while the mount runs.
-pub(crate) async fn log(served: &Served, client: &Client) -> Infallible {
+pub(crate) async fn log(served: &Served, client: &Client) -> ! {
     let mut states = client.state_changes();
     let mut reminder = tokio::time::interval(REMINDER_INTERVAL);
     reminder.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

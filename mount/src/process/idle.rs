@@ -2,7 +2,6 @@
 //! with it. autofs counts every path that crosses the mountpoint as use, so the mount regularly
 //! stats its own mountpoint. Holding a descriptor would also prevent a deliberate unmount.
 
-use std::convert::Infallible;
 use std::path::Path;
 
 use super::kernel_mount::MountIdentity;
@@ -12,9 +11,9 @@ use crate::fuse::Served;
 /// The number of checks within the idle timeout.
 const CHECKS: u32 = 6;
 
-pub(super) async fn stay_while_owning(mountpoint: &Path, served: &Served) -> Infallible {
+pub(super) async fn stay_while_owning(mountpoint: &Path, served: &Served) -> ! {
     let Some(timeout) = Automount::of(mountpoint).and_then(|found| found.idle_timeout) else {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     };
     let period = timeout / CHECKS;
     loop {

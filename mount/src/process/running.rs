@@ -1,6 +1,5 @@
 //! A working mount: how it starts or is taken over, what it waits for, and how it stops.
 
-use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 use std::process::ExitCode;
@@ -330,9 +329,9 @@ impl<'a> RunningMount<'a> {
         guard: &mut Guard,
         heartbeats: &mut watch::Receiver<Heartbeat>,
         shown: &mut String,
-    ) -> Infallible {
+    ) -> ! {
         let Ok(mut child_changed) = signal(SignalKind::child()) else {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         };
         let ServingMount { served, client, .. } = &self.kernel.mount;
         let hang_limit = || Some(HANG_LIMIT.max(client.negotiated_timeout()));

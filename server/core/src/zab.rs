@@ -244,10 +244,10 @@ impl Zab {
 
     /// Returns the leader and its up-to-date learners in ascending order, whether or not they are
     /// members. Only these can become voters. Empty unless this replica leads.
-    pub fn synced(&self) -> SmallVec<[ServerId; 8]> {
+    pub fn synced(&self) -> SmallVec<ServerId, 8> {
         let Role::Leading(leader) = &self.role else { return SmallVec::new() };
         let synced = leader.learners.values().filter(|handler| handler.phase.is_synced());
-        let mut ids: SmallVec<[ServerId; 8]> = synced.map(|handler| handler.sid).collect();
+        let mut ids: SmallVec<ServerId, 8> = synced.map(|handler| handler.sid).collect();
         ids.push(self.state.id);
         ids.sort_unstable();
         ids

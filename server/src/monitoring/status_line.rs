@@ -1,6 +1,5 @@
 //! The state of the replica in one line, for `systemctl status`.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use znodefs::program::service_manager;
@@ -12,9 +11,9 @@ use crate::shared::status::ReplicaRole;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends the status line to systemd whenever it changes.
-pub(crate) async fn keep_current(shared: &SharedState) -> Infallible {
+pub(crate) async fn keep_current(shared: &SharedState) -> ! {
     if !service_manager::is_present() {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     }
     let mut shown = String::new();
     loop {

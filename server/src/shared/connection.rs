@@ -11,7 +11,6 @@
 //! that has a reply sends it itself instead of waking the task.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -314,7 +313,7 @@ impl Outbox {
         zxid: Zxid,
         write: impl FnOnce(&mut BytesMut) -> Result<(), ErrorCode>,
     ) {
-        let Ok(()) = self.try_reply(xid, zxid, |out| Ok::<_, Infallible>(write(out)));
+        let Ok(()) = self.try_reply(xid, zxid, |out| Ok::<_, !>(write(out)));
     }
 
     /// Like [`put_reply`](Self::put_reply), but appends nothing if `write` returns an outer error

@@ -1,6 +1,5 @@
 //! `znode demo`: runs three replicas and two mounts on this machine until it is interrupted.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -55,7 +54,7 @@ impl DemoCommand {
         result
     }
 
-    async fn serve(&self, demo: &mut Demo) -> Result<Infallible, Failure> {
+    async fn serve(&self, demo: &mut Demo) -> Result<!, Failure> {
         demo.start().await?;
         print_lines(&mut std::io::stdout(), &self.instructions(&demo.servers()))?;
         loop {

@@ -215,7 +215,7 @@ impl Follower<'_> {
     }
 
     /// Runs one plan.
-    async fn follow(&mut self, has_missed_events: bool) -> Result<std::convert::Infallible, Stop> {
+    async fn follow(&mut self, has_missed_events: bool) -> Result<!, Stop> {
         let started = Instant::now();
         let reports_acls = self.session.watch(&self.settings.top).await?;
         let (reply, survey) = oneshot::channel();

@@ -4,7 +4,6 @@
 //! While the command runs, [`HeldLock`] passes each lease of its [`LockGuard`] to the job's keeper,
 //! which ends the command before the session can expire.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -217,7 +216,7 @@ impl HeldLock {
     }
 
     /// Tells the keeper of each lease, and of the loss of the lock.
-    async fn renew(&mut self, keeper: &OwnedFd) -> Infallible {
+    async fn renew(&mut self, keeper: &OwnedFd) -> ! {
         let reason = loop {
             match self.guard.next_renewal().await {
                 Renewal::Ended(RecipeError::Deleted { .. }) => {

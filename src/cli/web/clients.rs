@@ -2,7 +2,6 @@
 
 use std::cell::{Ref, RefCell};
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -41,11 +40,7 @@ impl Tracker {
         self.hosts.borrow()
     }
 
-    pub async fn run(
-        &self,
-        connector: &Connector<'_>,
-        monitor: &Monitor,
-    ) -> Result<Infallible, Failure> {
+    pub async fn run(&self, connector: &Connector<'_>, monitor: &Monitor) -> Result<!, Failure> {
         loop {
             self.asked.notified().await;
             let mut census = Census::new(connector)?;

@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -49,7 +48,7 @@ struct Sample {
 }
 
 impl Monitor {
-    pub async fn run(&self, connector: &Connector<'_>, session: &Session) -> Infallible {
+    pub async fn run(&self, connector: &Connector<'_>, session: &Session) -> ! {
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let started = Instant::now();

@@ -1,7 +1,6 @@
 //! The HTTP server: the files of the page for `GET`, and calls for `POST /api`. The files contain
 //! no data, so they need no token.
 
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
@@ -110,7 +109,7 @@ impl Listener {
         format!("http://{address}/#token={}", self.guard.token)
     }
 
-    pub(super) async fn serve(&self, console: &Console<'_>) -> Infallible {
+    pub(super) async fn serve(&self, console: &Console<'_>) -> ! {
         let mut connections = FuturesUnordered::new();
         loop {
             tokio::select! {

@@ -3,7 +3,6 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::future::select_all;
@@ -56,7 +55,7 @@ impl Tracker {
         Ok(rows.map(|row| json!(row)).collect())
     }
 
-    pub async fn run(&self, connector: &Connector<'_>) -> Infallible {
+    pub async fn run(&self, connector: &Connector<'_>) -> ! {
         let mut tops = vec![connector.path_from_root("/")];
         if !path::is_within(LOCKS_PATH, &tops[0]) {
             tops.push(LOCKS_PATH.into());
@@ -80,7 +79,7 @@ impl Tracker {
         }
     }
 
-    async fn follow(&self, connector: &Connector<'_>, top: &str) -> Result<Infallible, Failure> {
+    async fn follow(&self, connector: &Connector<'_>, top: &str) -> Result<!, Failure> {
         let mut stream = ChangeStream::start(connector, top, true).await?;
         let client = stream.client.clone();
         let mut candidates = Candidates::default();

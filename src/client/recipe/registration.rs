@@ -204,10 +204,7 @@ impl Member {
     }
 
     /// Creates the znode, and again in each new session.
-    async fn keep(
-        &mut self,
-        status: &watch::Sender<MemberStatus>,
-    ) -> Result<std::convert::Infallible, RecipeError> {
+    async fn keep(&mut self, status: &watch::Sender<MemberStatus>) -> Result<!, RecipeError> {
         let mut own = self.register(tokio::time::sleep(self.request.max_wait)).await?;
         loop {
             status.send_modify(|status| status.path.clone_from(&own.path));

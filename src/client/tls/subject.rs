@@ -64,10 +64,7 @@ fn text_of(value: AnyRef<'_>) -> Option<String> {
             String::from_utf8(bytes.to_vec()).ok()
         }
         Tag::TeletexString => Some(bytes.iter().map(|byte| char::from(*byte)).collect()),
-        Tag::BmpString => {
-            let units = bytes.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
-            String::from_utf16(&units.collect::<Vec<_>>()).ok()
-        }
+        Tag::BmpString => String::from_utf16be(bytes).ok(),
         _ => None,
     }
 }

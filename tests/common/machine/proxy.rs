@@ -415,7 +415,7 @@ fn keep_session(server: &mut TcpStream, flags: &Flags) {
 
 /// Decrements a counter unless it is zero, and returns whether that has made it zero.
 fn count_down(counter: &AtomicUsize) -> bool {
-    counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)) == Ok(1)
+    counter.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)) == Ok(1)
 }
 
 fn encode(op_code: OpCode) -> [u8; 4] {

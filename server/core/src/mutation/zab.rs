@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Deref;
 use std::sync::OnceLock;
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use znodefs_wire::{Epoch, ErrorCode, Zxid};
 
 use super::{Mutation, chosen};
@@ -286,7 +286,7 @@ impl Zab {
                 if self.unconfirmed.remove(&connection) =>
             {
                 let packet = Packet::UpToDate { committed: self.zab.committed() };
-                effects.push(Effect::Send { to: smallvec![connection], packet });
+                effects.push(Effect::Send { to: SmallVec::from([connection]), packet });
                 return VecDeque::new();
             }
             _ => {}

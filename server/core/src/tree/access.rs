@@ -18,9 +18,9 @@ pub fn is_allowed(acl: &[Acl], wanted: Permissions, identities: &[Identity]) -> 
     }
     // A digest matches only an equal one. Comparing a word of the hash first keeps a long list
     // cheap for a client with many identities, and the time reveals no prefix of a hash.
-    let (digests, others): (SmallVec<[&Identity; 4]>, SmallVec<[&Identity; 4]>) =
+    let (digests, others): (SmallVec<&Identity, 4>, SmallVec<&Identity, 4>) =
         identities.iter().partition(|identity| identity.scheme == "digest");
-    let endings: SmallVec<[u64; 4]> = digests.iter().map(|one| ending(&one.id)).collect();
+    let endings: SmallVec<u64, 4> = digests.iter().map(|one| ending(&one.id)).collect();
     let is_granted = |entry: &Acl| match entry.scheme.as_str() {
         "digest" => {
             let wanted = ending(&entry.id);

@@ -230,7 +230,7 @@ impl DataTree {
     /// Builds the path of a znode from the names of its ancestors.
     pub(super) fn path_of(&self, number: NodeNumber) -> String {
         let mut length = 0;
-        let mut ancestors = smallvec::SmallVec::<[NodeNumber; 16]>::new();
+        let mut ancestors = smallvec::SmallVec::<NodeNumber, 16>::new();
         let mut current = number;
         while current != ROOT && current != NONE {
             ancestors.push(current);

@@ -30,7 +30,7 @@ pub enum RoleKind {
 #[derive(Clone, Debug)]
 pub enum Effect {
     /// Send an election notification, which may get lost.
-    Notify { to: SmallVec<[ServerId; 8]>, notification: Notification },
+    Notify { to: SmallVec<ServerId, 8>, notification: Notification },
     /// Connect to the leader's quorum port. The result is `Connected` or `ConnectFailed`.
     Connect {
         /// The leader.
@@ -40,7 +40,7 @@ pub enum Effect {
     Disconnect(PeerConnectionId),
     /// Send a packet. If the queue of a connection exceeds the driver's limit, the driver closes
     /// it, and the learner synchronizes again.
-    Send { to: SmallVec<[PeerConnectionId; 8]>, packet: Packet },
+    Send { to: SmallVec<PeerConnectionId, 8>, packet: Packet },
     /// Send a snapshot followed by `Packet::Snap`, in order with other packets.
     SendSnapshot {
         /// The connection of the learner.

@@ -225,7 +225,7 @@ impl Leader {
     pub(super) fn connections(
         &self,
         choose: impl Fn(&LearnerHandler) -> bool,
-    ) -> SmallVec<[PeerConnectionId; 8]> {
+    ) -> SmallVec<PeerConnectionId, 8> {
         self.learners
             .iter()
             .filter(|(_, handler)| choose(handler))

@@ -14,7 +14,7 @@ mod candidacy;
 
 use std::collections::BTreeMap;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use znodefs_wire::{Epoch, Zxid};
 
 use super::effect::Effect;
@@ -172,7 +172,7 @@ impl Election {
     pub(super) fn link_up(&mut self, state: &mut ZabState, peer: ServerId) {
         self.reachable.insert(peer, None);
         if self.state == PeerState::Looking {
-            self.notify(state, smallvec![peer]);
+            self.notify(state, SmallVec::from([peer]));
         }
     }
 
@@ -209,7 +209,7 @@ impl Election {
         self.reachable.insert(from, Some(notification.data_state));
         if self.state != PeerState::Looking {
             if notification.state == PeerState::Looking {
-                self.notify(state, smallvec![from]);
+                self.notify(state, SmallVec::from([from]));
             }
             return None;
         }
@@ -285,7 +285,7 @@ impl Election {
         let before = self.answered.get(&to).copied();
         if before.is_none_or(|at| at + self.resend_ms / 2 <= state.now) {
             self.answered.insert(to, state.now);
-            self.notify(state, smallvec![to]);
+            self.notify(state, SmallVec::from([to]));
         }
     }
 
@@ -430,7 +430,7 @@ impl Election {
     /// Returns the receivers of notifications: all voters and, once there is a leader, all
     /// observers. A long search asks them too, since a missed reconfiguration may have made one of
     /// them the leader.
-    fn receivers(&self, state: &ZabState) -> SmallVec<[ServerId; 8]> {
+    fn receivers(&self, state: &ZabState) -> SmallVec<ServerId, 8> {
         let mut receivers = state.quorum.voters();
         if self.state != PeerState::Looking || self.resend_ms >= state.settings.resend_max_ms {
             receivers.extend(state.quorum.observers());
@@ -439,7 +439,7 @@ impl Election {
         receivers
     }
 
-    fn notify(&self, state: &mut ZabState, to: SmallVec<[ServerId; 8]>) {
+    fn notify(&self, state: &mut ZabState, to: SmallVec<ServerId, 8>) {
         if to.is_empty() {
             return;
         }

@@ -105,8 +105,8 @@ impl Ensemble {
     }
 
     /// Returns the groups of the voters. `holds` takes the index of a voter.
-    fn groups(&self, mut holds: impl FnMut(usize) -> bool) -> SmallVec<[Group; 4]> {
-        let mut groups: SmallVec<[Group; 4]> = SmallVec::new();
+    fn groups(&self, mut holds: impl FnMut(usize) -> bool) -> SmallVec<Group, 4> {
+        let mut groups: SmallVec<Group, 4> = SmallVec::new();
         for index in 0..self.voters.len() {
             let vote = self.votes.get(index).copied().unwrap_or(GroupVote { group: 0, weight: 1 });
             let place = groups.iter().position(|group| group.id == vote.group);
@@ -147,7 +147,7 @@ impl Ensemble {
 
     /// Returns the greatest value that a quorum has reached.
     fn reached_by_quorum<T: Ord + Copy + Default>(&self, reached: impl FnMut(ServerId) -> T) -> T {
-        let values: SmallVec<[T; 8]> = self.voters.iter().copied().map(reached).collect();
+        let values: SmallVec<T, 8> = self.voters.iter().copied().map(reached).collect();
         let mut sorted = values.clone();
         sorted.sort_unstable_by(|a, b| b.cmp(a));
         let by_quorum = |value: &T| self.has_quorum_at(|index| values[index] >= *value);
@@ -161,7 +161,7 @@ struct Group {
     total: u64,
     held: u64,
     /// The votes that are not held.
-    missing: SmallVec<[u64; 8]>,
+    missing: SmallVec<u64, 8>,
 }
 
 impl Group {
@@ -272,21 +272,21 @@ impl QuorumVerifier {
     }
 
     /// Returns the voters of all configurations in ascending order.
-    pub fn voters(&self) -> SmallVec<[ServerId; 8]> {
+    pub fn voters(&self) -> SmallVec<ServerId, 8> {
         self.members(Ensemble::voters)
     }
 
     /// Returns the members that are voters in none of the configurations, in ascending order.
-    pub fn observers(&self) -> SmallVec<[ServerId; 8]> {
+    pub fn observers(&self) -> SmallVec<ServerId, 8> {
         let mut observers = self.members(Ensemble::observers);
         observers.retain(|id| !self.is_voter(*id));
         observers
     }
 
-    fn members(&self, of: fn(&Ensemble) -> &[ServerId]) -> SmallVec<[ServerId; 8]> {
-        let mut members: SmallVec<[ServerId; 8]> = SmallVec::from_slice(of(self.committed()));
+    fn members(&self, of: fn(&Ensemble) -> &[ServerId]) -> SmallVec<ServerId, 8> {
+        let mut members: SmallVec<ServerId, 8> = SmallVec::from(of(self.committed()));
         if let QuorumVerifier::Joint { new, .. } = self {
-            members.extend_from_slice(of(new));
+            members.extend(of(new));
             members.sort_unstable();
             members.dedup();
         }

@@ -12,7 +12,7 @@ pub(super) mod log_window;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use znodefs_wire::{Epoch, SessionId, Zxid};
 
 use super::effect::Effect;
@@ -153,10 +153,10 @@ impl ZabState {
     }
 
     pub(super) fn send(&mut self, connection: PeerConnectionId, packet: Packet) {
-        self.effects.push(Effect::Send { to: smallvec![connection], packet });
+        self.effects.push(Effect::Send { to: SmallVec::from([connection]), packet });
     }
 
-    pub(super) fn send_all(&mut self, to: SmallVec<[PeerConnectionId; 8]>, packet: Packet) {
+    pub(super) fn send_all(&mut self, to: SmallVec<PeerConnectionId, 8>, packet: Packet) {
         if !to.is_empty() {
             self.effects.push(Effect::Send { to, packet });
         }

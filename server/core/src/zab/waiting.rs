@@ -10,7 +10,7 @@ use super::state::ZabState;
 use super::{Role, Zab};
 
 /// Voters in ascending order.
-pub type Voters = SmallVec<[ServerId; 8]>;
+pub type Voters = SmallVec<ServerId, 8>;
 
 /// The reason why a replica does not serve clients yet.
 #[derive(Clone, Debug, PartialEq, Eq)]

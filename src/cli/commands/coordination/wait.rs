@@ -1,6 +1,5 @@
 //! `znode wait`: waits until a znode meets a condition.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
@@ -45,7 +44,7 @@ pub struct WaitCommand {
     has_timeout: bool,
 }
 
-async fn point_to_wait(timeout: Duration) -> Infallible {
+async fn point_to_wait(timeout: Duration) -> ! {
     tokio::time::sleep(timeout).await;
     let seconds = timeout.as_secs_f64();
     print_message(&format!(

@@ -131,11 +131,7 @@ impl Job {
 }
 
 /// The life of the first process, up to its program.
-fn run_program(
-    plan: &Plan,
-    gate: &UnixStream,
-    mask: SigSet,
-) -> io::Result<std::convert::Infallible> {
+fn run_program(plan: &Plan, gate: &UnixStream, mask: SigSet) -> io::Result<!> {
     let withheld = plan.locked_file.filter(|_| plan.extent == Extent::Command);
     close([Some(plan.orders), plan.notices, withheld].into_iter().flatten());
     prctl::set_pdeathsig(plan.death_signal)?;

@@ -170,9 +170,9 @@ impl ClientRequest {
             }
             ClientRequest::Reconfigure { joining, leaving, members, at_once, version } => {
                 Request::Reconfig {
-                    joining: Some(joining.as_str()).filter(|_| !at_once),
-                    leaving: Some(leaving.as_str()).filter(|_| !at_once),
-                    new_members: Some(members.as_str()).filter(|_| *at_once),
+                    joining: (!at_once).then_some(joining.as_str()),
+                    leaving: (!at_once).then_some(leaving.as_str()),
+                    new_members: at_once.then_some(members.as_str()),
                     current_config_id: version.0,
                 }
             }
