@@ -1,5 +1,5 @@
-//! Finds the binaries under test. `cargo build --workspace --bins` puts them next to the test
-//! executable (see `scripts/test`).
+//! Finds the binaries under test. `cargo build --workspace --bins` puts them into the build
+//! directory of the test executable (see `scripts/test`).
 
 use std::path::{Path, PathBuf};
 
@@ -111,8 +111,9 @@ fn other_guide(file: &str) -> Option<PathBuf> {
 /// Returns `target/debug`, or the directory in which this test executable was built.
 pub(crate) fn build_directory() -> PathBuf {
     let executable = std::env::current_exe().expect("the path of the running test");
-    // The test executable is in `deps` or `examples` below it.
-    executable.ancestors().nth(2).expect("a build directory").to_path_buf()
+    // The layout below it is private to Cargo.
+    let found = executable.ancestors().find(|directory| directory.join(".cargo-lock").exists());
+    found.expect("a build directory").to_path_buf()
 }
 
 /// Returns the root of the source tree.
