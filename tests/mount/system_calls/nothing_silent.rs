@@ -32,8 +32,6 @@ fn a_write_over_a_hard_quota_fails_and_keeps_the_value() {
     }
     assert_eq!(value(&server, "/q/f"), "12345\n");
 
-    mount.sh("touch q/old; mv q/f q/old; mv q/old q/f").ok();
-
     // Room that is made after the open counts, and a value that does not grow always fits.
     let raise = format!("{znode} quota set /q --hard-bytes 12");
     mount.sh(&format!("{{ {raise} >&2; echo 123456789; }} > q/f")).ok();

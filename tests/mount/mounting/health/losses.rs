@@ -111,6 +111,7 @@ fn a_file_that_has_lost_data_replaces_nothing_until_it_is_written_again() {
     let losses = [
         "echo much too long > q/t",
         "echo one > q/t; echo much too long > q/t",
+        "echo one > q/t; echo much too long >> q/t",
         "echo one > q/t; echo much too long >> q/t; echo much too long > q/t",
         "echo one > q/t; { echo a | dd conv=fsync; echo much too long; } > q/t",
         ": > q/t; echo much too long > q/t",
