@@ -47,8 +47,6 @@ struct NewFile<'a> {
     is_written: bool,
     /// Whether `suffix` comes from a lock area.
     is_area_lock: bool,
-    /// Whether cp(1) or its like creates the file, so that `O_EXCL` does not make a TTL a lock.
-    is_copy: bool,
     /// Whether the new directory becomes a lock area, like its parent.
     is_area: bool,
     /// The parent znode, which the creating multi checks.
@@ -82,7 +80,6 @@ impl NewFile<'_> {
             exclusive: true,
             is_written: false,
             is_area_lock: false,
-            is_copy: false,
             is_area: false,
             parent,
         })
@@ -344,8 +341,6 @@ async fn create_in_place(
         check_spelling(fs, new)?;
     } else {
         check_not_copied(caller, &new.directory, new.requested).await?;
-        new.is_copy = new.suffix.time_to_live.is_some()
-            && caller.inspect(Caller::program).await == Program::Copier;
     }
     if is_plain && !new.is_directory() {
         let path = path::join(&new.directory.path, &new.znode_name);
@@ -516,8 +511,7 @@ async fn create_marked(
 ) -> Result<Option<(String, Stat)>> {
     let is_file = new.mode & libc::S_IFMT == libc::S_IFREG;
     let has_lock_mark = new.suffix.is_lock_directory();
-    let has_ttl_lock_mark =
-        request.ttl_ms > 0 && new.exclusive && !new.suffix.sequential && !new.is_copy;
+    let has_ttl_lock_mark = request.ttl_ms > 0 && new.exclusive && !new.suffix.sequential;
     let has_area_lock_mark = new.is_area_lock;
     let expiry = Expiry::of(new.suffix);
     let has_marks = is_file || has_lock_mark || expiry.is_some() || holder.is_some();

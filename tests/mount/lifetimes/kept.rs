@@ -98,7 +98,7 @@ fn any_host_renews_a_ttl_and_the_new_time_holds() {
     let (here, there) = (server.mount(&[]), server.mount(&[]));
     let mut client = WireClient::connect(&server.address());
     here.sh("for name in own other moved; do echo 1 > $name@ttl=5s; done; echo 2 > own@ttl=1h
-        cp own short@ttl=1h; (set -C; echo 1 > lock@ttl=1h)")
+        echo 1 > short@ttl=1h; (set -C; echo 1 > lock@ttl=1h)")
         .ok();
     there.sh("sync -d .; echo 2 > other@ttl=1h && echo 3 >> other@ttl=1h && echo 2 > t && mv t moved@ttl=1h").ok();
     there.sh("echo 2 > lock@ttl=1h").fails("File exists");
