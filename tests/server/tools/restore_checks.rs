@@ -182,20 +182,21 @@ fn locks_are_left_alone_and_what_looks_like_one_is_named() {
     let mount = Mount::of(&server.address(), &[]);
     let directory = Directory::new();
     let text = directory.join("text");
+    // `final` keeps its TTL, so it is a lock like `released`.
     mount
         .sh("mkdir app && cd app && mkdir released@ttl=1h plain cache@ttl=1h && echo 1 > cache/f &&
              echo 1 > note@ttl=1h && mkdir draft@ttl=1h && mv draft final")
         .ok();
     let backup = Backup::of(&server);
     std::fs::write(&text, znode(&server.address(), "export /app").ok()).unwrap();
-    let mistake = "cd app && rm -r plain cache/f note final && mkdir later";
+    let mistake = "cd app && rm -r plain cache/f note && mkdir later";
     mount
-        .sh("cd app && rmdir released && mkdir held@ttl=1h job@eph,container && echo 1 > held/pid &&
+        .sh("cd app && rmdir released final && mkdir held@ttl=1h job@eph,container && echo 1 > held/pid &&
              set -C && echo 1 > file@ttl=1h")
         .ok();
     let mut client = WireClient::connect(&server.address());
     let mut assert_restored = || {
-        let expected = ["cache", "file", "final", "held", "job", "note", "plain"];
+        let expected = ["cache", "file", "held", "job", "note", "plain"];
         assert_eq!(client.children("/app"), expected);
         assert_eq!([client.children("/app/held"), client.children("/app/cache")], [["pid"], ["f"]]);
     };
@@ -203,7 +204,7 @@ fn locks_are_left_alone_and_what_looks_like_one_is_named() {
         mount.sh(&format!("sync -d . && {mistake}")).ok();
         let said = backup.restore(form).ok();
         let expected = "left as they are, since they may be held locks: /app/file, /app/held\n\
-                        created, but may be locks without a holder: /app/final, /app/plain\n\
+                        created, but may be locks without a holder: /app/plain\n\
                         deleted, but may be locks with a holder: /app/later\n";
         assert!(said.ends_with(expected), "{said}");
         assert_restored();
