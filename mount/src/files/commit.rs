@@ -512,9 +512,13 @@ impl Committer {
         self.cache.lock().record(Outcome::Committed(sent_at, inode, content.clone()));
         self.incomplete.lock().kept(&inode.path, &inode.znode.stat, content.stat.mzxid);
 
+        let is_append = matches!(commit, Commit::Modify { changes, .. } if changes.is_append());
+        let known = &inode.znode.stat;
+        let follows_known = content.stat.version == known.version.wrapping_add(1);
         for other in self.files.of(file.inode) {
-            if !matches!(commit, Commit::Modify { changes, .. } if changes.is_append()) {
-                // A later close of this mount may replace this value.
+            // A later close of this mount may replace this value, unless it was appended to a newer
+            // one of another host.
+            if !is_append || (follows_known && known.mzxid <= other.state().closed_at.zxid) {
                 let closed_at = &mut other.state().closed_at;
                 closed_at.zxid = closed_at.zxid.max(content.stat.mzxid);
             }

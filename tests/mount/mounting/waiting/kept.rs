@@ -246,6 +246,21 @@ fn the_holder_of_a_lock_can_close_a_written_file_by_exec() {
 }
 
 #[test]
+fn a_late_append_does_not_displace_a_late_write_of_the_same_host() {
+    let host = Host::new("timeout=30", "echo 0000000 > w/f");
+    let appended = host.scratch.join("appended").display().to_string();
+    let wait = format!("echo ready; until [ -e {appended} ]; do sleep 0.1; done");
+    let _first = start(&host, &format!("(gen tail >>w/f); touch {appended}"));
+    let second = format!("(exec sh -c 'cd /; ({wait}) >&2; echo part' 1<>w/f); echo ended");
+    let second = start(&host, &second);
+    host.cut();
+    host.go_on();
+    second.wait_for("ended");
+    host.link.mend();
+    assert_eq!(at_last(&host, "cat w/f"), "part 00 tail\n");
+}
+
+#[test]
 fn by_default_a_late_commit_is_made_unless_another_host_has_written_since() {
     let host = Host::new("timeout=30", "echo old | tee w/kept w/overtaken w/part");
     let scripts = [">w/kept", ">w/overtaken", "1<>w/part"]
