@@ -76,14 +76,15 @@ impl Caller {
     }
 
     /// Returns whether the caller copies a file whose name its user has not given as the target.
-    pub(crate) fn copies_name(self, name: &str) -> bool {
+    pub(crate) fn copies_name(self, name: &str, is_exclusive: bool) -> bool {
         if self.program() != Program::Copier {
             return false;
         }
         let arguments = self.arguments();
-        // tar names its archive anywhere. The other arguments of cp are sources.
+        // tar names its archive anywhere, and creates only its members exclusively. The other
+        // arguments of cp are sources.
         if self.command().ends_with("tar") {
-            return !arguments.iter().any(|argument| argument.ends_with(name));
+            return is_exclusive || !arguments.iter().any(|argument| argument.ends_with(name));
         }
         let target = arguments.iter().rfind(|argument| !argument.starts_with('-'));
         target.and_then(|path| path.trim_end_matches('/').rsplit('/').next()) != Some(name)

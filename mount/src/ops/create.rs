@@ -320,9 +320,10 @@ pub(super) async fn check_not_copied(
     caller: Caller,
     directory: &Inode,
     name: &OsStr,
+    is_exclusive: bool,
 ) -> Result<()> {
     let text = name.to_string_lossy().into_owned();
-    if caller.inspect(move |caller| caller.copies_name(&text)).await {
+    if caller.inspect(move |caller| caller.copies_name(&text, is_exclusive)).await {
         let reason = "the name of a copied file ends in a suffix (to keep the name, double its @)";
         return Err(invalid(directory, name, reason));
     }
@@ -340,7 +341,7 @@ async fn create_in_place(
     if is_plain {
         check_spelling(fs, new)?;
     } else {
-        check_not_copied(caller, &new.directory, new.requested).await?;
+        check_not_copied(caller, &new.directory, new.requested, new.exclusive).await?;
     }
     if is_plain && !new.is_directory() {
         let path = path::join(&new.directory.path, &new.znode_name);

@@ -98,10 +98,7 @@ impl Znode {
     /// Returns whether a znode that a mount has made as a file has lost its last child. A queue with
     /// `@data` has the same stat when it runs empty, and `mv item queue` would overwrite a file.
     pub(crate) fn is_file_again(&self) -> bool {
-        let was_file = || {
-            let Metadata { created, mode, .. } = Metadata::of(&self.acl);
-            created.is_some() || mode.is_some_and(|mode| mode & libc::S_IFMT == libc::S_IFREG)
-        };
+        let was_file = || Metadata::of(&self.acl).created.is_some();
         let Stat { data_length, num_children, cversion, .. } = self.stat;
         data_length > 0 && num_children == 0 && cversion != 0 && was_file()
     }

@@ -76,9 +76,14 @@ fn a_copied_name_with_a_suffix_is_refused() {
         .sh(&format!("cd {disk}; mkdir -p t/root@container; echo x | tee t/backup@fd t/a@b.c"))
         .ok();
     let tar = format!("tar -C {disk}/t -c . | tar -x -C");
-    for (copy, to) in
-        [(format!("cp -r {disk}/t/."), "tree"), (format!("cp -r {disk}/t/*"), "glob"), (tar, "tar")]
-    {
+    let named =
+        format!("tar -C {disk}/t -c . | sh -c 'tar -x -C $0 ./a@b.c ./backup@fd ./root@container'");
+    for (copy, to) in [
+        (format!("cp -r {disk}/t/."), "tree"),
+        (format!("cp -r {disk}/t/*"), "glob"),
+        (tar, "tar"),
+        (named, "named"),
+    ] {
         let said = mount.sh(&format!("mkdir {to}; {copy} {to}")).fails("Invalid argument");
         assert!(said.contains("backup@fd") && said.contains("root@container"), "{said}");
         assert_eq!(mount.sh(&format!("ls {to}")).ok(), "a@b.c\n");
@@ -126,7 +131,7 @@ fn a_file_that_loses_its_last_child_is_a_file_again_on_every_mount() {
     here.sh("mkdir f@dir/child; exec 3< f; rmdir f/child; rm f/@data; rmdir f").ok();
 
     // A directory with data stays one.
-    here.sh("mkdir q; echo about > q/@data; echo 1 > q/first").ok();
+    here.sh("mkdir q; echo about > q/@data; chmod 600 q/@data; echo 1 > q/first").ok();
     there.sh("sync -d .; rm q/first").ok();
     assert_eq!(
         here.sh("sync -d .; echo 2 > item; mv item q; cat q/@data q/item").ok(),
