@@ -52,6 +52,8 @@ impl Caller {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Job {
     group: i32,
+    /// The script's parent, unless the script leads the group.
+    parent: Option<i32>,
     /// The time and the last PID when the script wrote its PID. Older processes of the group are no
     /// jobs of the lock, and may be waiting for it.
     start: (u64, i32),
@@ -59,19 +61,33 @@ pub struct Job {
 
 impl Job {
     pub(crate) fn of(process: Caller) -> Option<Job> {
-        let group = stat_of(process.thread)?.pgrp;
+        let Stat { pid, ppid, pgrp: group, .. } = stat_of(process.thread)?;
         let ticks = znodefs::recipe::boot_time().as_millis() / TICK.as_millis();
         let load = std::fs::read_to_string("/proc/loadavg").ok()?;
         let last_pid = load.split_whitespace().last()?.parse().ok()?;
-        Some(Job { group, start: (ticks as u64, last_pid) })
+        Some(Job { group, parent: (pid != group).then_some(ppid), start: (ticks as u64, last_pid) })
+    }
+
+    /// Returns whether the processes from the script's parent up to the group's leader still run.
+    /// Otherwise their children are orphans too, and look like the script's.
+    fn has_its_callers(self) -> bool {
+        let of = |pid: i32| stat_of(ThreadId::main_of(pid as u32));
+        self.parent.is_none_or(|parent| {
+            std::iter::successors(of(parent), |child| of(child.ppid))
+                .take_while(|caller| caller.pgrp == self.group && caller.state != 'Z')
+                .any(|caller| caller.pid == self.group)
+        })
     }
 
     /// Returns a younger process of the group that has lost its parent.
     pub(crate) fn find_orphan(self) -> Option<RawPid> {
-        // An orphan's parent is process 1 of a namespace, or a subreaper such as systemd.
+        // An orphan's parent is process 1 of a namespace, or a subreaper such as systemd. One in the
+        // group has children of its own there.
         let is_reaper = |parent: ThreadId, session| {
             let pids = status_of(parent).and_then(|status| status.nspid).unwrap_or_default();
-            pids.last() == Some(&1) || stat_of(parent).is_some_and(|stat| stat.session != session)
+            stat_of(parent).is_some_and(|stat| {
+                stat.pgrp != self.group && (pids.last() == Some(&1) || stat.session != session)
+            })
         };
         let is_orphan = |stat: &Stat| {
             stat.state != 'Z'
@@ -83,6 +99,6 @@ impl Job {
         let members =
             numbers_in("/proc").filter(|pid| getpgid(Some(Pid::from_raw(*pid as i32))) == group);
         let orphan = members.map(ThreadId::main_of).filter_map(stat_of).find(is_orphan)?;
-        Some(orphan.pid as RawPid)
+        self.has_its_callers().then_some(orphan.pid as RawPid)
     }
 }

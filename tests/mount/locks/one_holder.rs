@@ -72,8 +72,17 @@ fn a_lock_in_an_area_lasts_while_a_background_job_of_its_script_runs() {
     let is_free = |name: &str| there.sh(&format!("mkdir run/{name}")).code == 0;
     wait_until("the lock without a job ends", LIMIT, || is_free("ended"));
     assert!(!is_free("left"));
+
+    // A script that does not lead its process group passes its lock on while its caller runs.
+    let called = format!(
+        "sh -c 'mkdir run/called; echo $$ > run/called/pid; {job}'
+        sh -c 'mkdir run/after; echo $$ > run/after/pid'
+        until mkdir run/after 2>/dev/null; do sleep 0.1; done; mkdir run/called"
+    );
+    here.sh(&called).fails("File exists");
+
     std::fs::write(go, "").unwrap();
-    wait_until("the lock ends with the job", LIMIT, || is_free("left"));
+    wait_until("the locks end with the jobs", LIMIT, || is_free("left"));
 }
 
 #[test]
@@ -100,5 +109,27 @@ fn a_lock_in_an_area_does_not_pass_to_a_sibling_that_waits_for_it() {
         timeout --foreground 60 sh -c 'until [ -e held ] && mkdir run/lock; do sleep 0.1; done; mkdir next' &";
     mount.sh(&format!("exec >/dev/null 2>&1; {script}")).ok();
     mount.sh("mkdir go").ok();
+    wait_until("the waiter gets the lock", LIMIT, || mount.sh("test -e next").code == 0);
+}
+
+#[test]
+fn a_lock_in_an_area_passes_to_no_process_that_its_script_has_not_started() {
+    let server = Znoded::start();
+    let (mount, disk) = (server.mount(&[]), Directory::new());
+    mount.sh(&create_area(&server)).ok();
+    let wait_for =
+        |name: &str| format!("until [ -e {} ]; do sleep 0.1; done", disk.join(name).display());
+    let touch = |name: &str| format!("touch {}", disk.join(name).display());
+
+    // The launcher starts the waiter after the holder has its lock, and exits before both.
+    let holder = format!(
+        "mkdir run/lock; echo \\$\\$ > run/lock/pid; {}; {}",
+        touch("held"),
+        wait_for("go")
+    );
+    let waiter =
+        "timeout --foreground 60 sh -c \"until mkdir run/lock; do sleep 0.1; done; mkdir next\"";
+    let launcher = format!("sh -c \"{holder}\" & {}; {waiter} &", wait_for("held"));
+    mount.sh(&format!("setsid -w sh -c '{launcher}' >/dev/null 2>&1; {}", touch("go"))).ok();
     wait_until("the waiter gets the lock", LIMIT, || mount.sh("test -e next").code == 0);
 }
