@@ -42,6 +42,11 @@ fn data_from_standard_input_is_stored_unchanged(service: &Service) {
     let script = "t=$(mktemp); head -c 1000 /dev/urandom > $t; znode set /a - < $t &&
         znode get /a | cmp - $t; code=$?; rm $t; exit $code";
     service.sh(script).ok();
+
+    for pipe in ["/dev/stdin", "/dev/fd/0", "<(true)"] {
+        service.sh(&format!("true | znode set /a --file {pipe}")).says_only(1, &["is empty"]);
+    }
+    assert_eq!(service.sh("znode set /a --file /dev/null; znode get /a").ok(), "");
 }
 
 fn ls_prints_sorted_names_one_per_line(service: &Service) {

@@ -1,6 +1,7 @@
 //! `znode set`: replaces a znode's data.
 
 use std::ffi::OsString;
+use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 
 use znodefs::client::{Client, Error, Operations};
@@ -51,10 +52,15 @@ impl SetCommand {
         let data = read_data(self.data.as_ref(), self.file.as_ref(), client.request_length_max())?;
         // A pipe does not show that its writer has failed.
         let is_piped = self.data.as_ref().is_some_and(|data| data == "-")
-            || self.file.as_ref().is_some_and(|file| file.as_os_str() == "/dev/stdin");
+            || self
+                .file
+                .as_ref()
+                .is_some_and(|file| file.metadata().is_ok_and(|it| it.file_type().is_fifo()));
         if is_piped && data.as_deref() == Some(b"") {
+            let input =
+                self.file.as_ref().map_or("standard input".into(), |it| it.to_string_lossy());
             return Err(Failure::failed(format!(
-                "{}: not set: standard input is empty (to store an empty value, run: znode set {}{} '')",
+                "{}: not set: {input} is empty (to store an empty value, run: znode set {}{} '')",
                 self.path,
                 if self.create { "--create " } else { "" },
                 shell_word(&self.path)
