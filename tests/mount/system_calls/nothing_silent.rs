@@ -128,7 +128,10 @@ fn a_file_that_loses_its_last_child_is_a_file_again_on_every_mount() {
     shows(&here, "grep -x v f");
     shows(&there, "grep -x v f");
 
-    here.sh("mkdir f@dir/child; exec 3< f; rmdir f/child; rm f/@data; rmdir f").ok();
+    // It stays a directory for a program that has opened it as one.
+    here.sh("mkdir f@dir/child").ok();
+    shows(&here, "test -d f/child");
+    here.sh("exec 3< f; rmdir f/child; rm f/@data; rmdir f").ok();
 
     // A directory with data stays one.
     here.sh("mkdir q; echo about > q/@data; chmod 600 q/@data; echo 1 > q/first").ok();
