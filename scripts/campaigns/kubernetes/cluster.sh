@@ -143,7 +143,7 @@ build_image() {
     for program in znode znoded znode-mount; do strip -o "$state/rust/$program" "$2/$program"; done
     printf 'FROM debian:bookworm-slim\nCOPY znode* /built/\nENV BINARIES=/built\nRUN ln -s /bin/true /bin/strip\n' \
         >"$state/rust/Dockerfile"
-    docker build --quiet --tag rust:1.100-bookworm "$state/rust"
+    docker build --quiet --tag "$(grep -o 'rust:[^ ]*' "$1/scripts/container/Containerfile")" "$state/rust"
     on 9 env --chdir "$1" sh -c "$(grep '^docker build' "$1/docs/containers.md")"
     docker save --output "$state/images.tar" pause:1 "$(image_of "$1")"
     for node in 1 2 3; do soon 60 on $node ctr --namespace k8s.io images import "$state/images.tar"; done
