@@ -10,7 +10,8 @@ use std::time::Duration;
 use crate::Credential;
 use crate::client::config_file::Identity;
 use crate::client::{ClientOptions, JUTE_MAXBUFFER};
-use crate::tls::ClientTls;
+use crate::tls::{self, ClientTls};
+use crate::wire::role::{self, rule};
 
 pub use config::{CONFIG_DEFAULT, CONFIG_VARIABLE, ClientConfig};
 
@@ -171,4 +172,21 @@ impl IdentityFiles {
             tls_password_file: absolute(&self.tls_password_file),
         }
     }
+}
+
+/// Returns a client's ACL identities as (scheme, ID). A certificate with a role makes its subject
+/// the owner of new znodes, as a credential does.
+pub fn identities(credentials: &[Credential], tls: Option<&ClientTls>) -> Vec<(String, String)> {
+    let mut identities: Vec<_> = credentials.iter().map(Credential::identity).collect();
+    if let Some(tls) = tls
+        && let Some(certificate) = tls.certificates().first()
+        && let Some(role) = tls::role_of(certificate)
+    {
+        identities.extend(tls.subject().map(|subject| ("x509".into(), subject)));
+        identities.push((role::SCHEME.into(), role.name().into()));
+        for group in tls::groups_of(certificate) {
+            identities.push((rule::GROUP_SCHEME.into(), group.as_str().into()));
+        }
+    }
+    identities
 }

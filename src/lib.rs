@@ -15,12 +15,6 @@ pub mod connection;
 #[doc(hidden)]
 pub mod difference;
 #[doc(hidden)]
-pub mod duration;
-#[doc(hidden)]
-pub mod file_view;
-#[doc(hidden)]
-pub mod metadata;
-#[doc(hidden)]
 pub mod mount_report;
 #[doc(hidden)]
 pub mod mount_request;
@@ -45,3 +39,5 @@ pub use wire::{
     zxid,
 };
 pub use znodefs_client as client;
+#[doc(hidden)]
+pub use znodefs_file_view::{self as file_view, duration, metadata};

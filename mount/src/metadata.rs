@@ -12,10 +12,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::TimeOrNow;
 use percent_encoding::percent_decode_str;
+use znodefs::acl::metadata_entry::{entry_with, fields_in};
 pub(crate) use znodefs::file_view::permission::{self, CONFINED};
 use znodefs::metadata::{HOLDER_ELSEWHERE, TTL_LOCK_MARK, is_closed_by_default, is_entry};
 use znodefs::recipe::lock_directory::MARK;
-use znodefs::recipe::metadata_entry::{entry_with, fields_in};
 use znodefs::{Acl, Stat};
 
 use crate::kernel::InodeNo;

@@ -25,12 +25,13 @@ use self::dialer::{CandidateAddress, Dialed, Dialer, Purpose, describe};
 use self::host_list::HostList;
 use self::lag_search::{Better, LagSearch};
 use super::client_request::RequestBatch;
-use super::delivery::{Delivery, FilterNews, SessionState, Sink};
+use super::delivery::{Delivery, FilterNews, Sink};
 use super::error::{ConnectionFailure, Error, FailureKind};
 use super::four_letter_word::answer;
 use super::request_queue::{Completion, Reply};
 use super::session::{ClientSession, SessionConfig, SessionHandler};
 use super::{ClientOptions, ClientState, ConnectString, SessionTicket, format_address};
+use crate::SessionState;
 use crate::tls::{ClientTls, SocketReady, Transport, is_tls_alert};
 use crate::zxid::SessionId;
 

@@ -1,5 +1,6 @@
 //! Everything that a server sends, as one ordered stream. No I/O.
 
+use crate::SessionState;
 use crate::wire::filter::EventDetail;
 use crate::wire::{ErrorCode, OpCode, Response, WatchedEvent};
 use crate::zxid::Zxid;
@@ -65,23 +66,4 @@ pub enum Delivery<'a> {
     /// What only the users of a [filtered watch](super::Client::filter_watch) need.
     #[doc(hidden)]
     Filter(FilterNews<'a>),
-}
-
-/// The state of a client's session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum SessionState {
-    /// No session yet.
-    Connecting,
-    /// Connected to a server.
-    Connected,
-    /// The connection is lost or silent, but the session may still exist. Events missed in this state
-    /// are delivered after reconnection, except those of persistent watches.
-    Suspended,
-    /// The servers ended the session and deleted its ephemeral znodes and watches. Final, unless
-    /// [`ClientOptions::renew_session`](super::ClientOptions::renew_session) is set.
-    Expired,
-    /// The server rejected a credential. Final.
-    AuthFailed,
-    /// The client was closed. Final.
-    Closed,
 }

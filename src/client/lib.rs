@@ -122,8 +122,6 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 #![warn(unreachable_pub)]
 
-#[doc(hidden)]
-pub mod escape;
 pub mod recipe;
 #[doc(hidden)]
 pub mod text_file;
@@ -160,7 +158,7 @@ use tokio::sync::watch as watch_channel;
 pub use connect_string::{ConnectString, PORT_DEFAULT, format_address};
 #[doc(hidden)]
 pub use delivery::FilterNews;
-pub use delivery::{Delivery, SessionState, Sink};
+pub use delivery::{Delivery, Sink};
 pub use error::{ConnectionFailure, Error, FailureKind};
 #[doc(hidden)]
 pub use four_letter_word::answer;
@@ -174,6 +172,10 @@ pub use options::{config_file, credential};
 pub use request_queue::{PendingResponse, Reply};
 #[doc(hidden)]
 pub use ticket::SessionTicket;
+#[doc(inline)]
+pub use wire::SessionState;
+#[doc(hidden)]
+pub use wire::escape;
 pub use wire::{
     Acl, CreateMode, Epoch, ErrorCode, OpCode, Permissions, SessionId, Stat, Zxid, acl, path, stat,
     zxid,

@@ -19,8 +19,6 @@ pub mod lock;
 pub mod lock_directory;
 mod lock_request;
 #[doc(hidden)]
-pub mod metadata_entry;
-#[doc(hidden)]
 pub mod place;
 mod recursive;
 mod registration;

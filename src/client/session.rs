@@ -20,10 +20,11 @@ use self::progress::Upload;
 use self::sasl_login::SaslLogin;
 use self::watch_registry::{SetWatchesKind, WatchRegistry};
 use super::client_request::{ClientRequest, RequestBatch};
-use super::delivery::{Delivery, FilterNews, SessionState};
+use super::delivery::{Delivery, FilterNews};
 use super::error::{ConnectionFailure, Error};
 use super::request_queue::Reply;
 use super::{ClientOptions, ConnectString, SessionTicket};
+use crate::SessionState;
 use crate::wire::request::put_request;
 use crate::wire::{
     ConnectRequest, ConnectResponse, Decoder, Encode, FRAME_LENGTH_MAX_DEFAULT, OpCode,

@@ -6,9 +6,9 @@
 //! name is shown with one more `@`.
 
 use super::suffix::is_suffix;
-use crate::path::is_forbidden;
-use crate::recipe::lock_directory::HOLDER;
-use crate::wire::filter::MARKER_PREFIX;
+use znodefs_wire::filter::MARKER_PREFIX;
+use znodefs_wire::lock_directory::HOLDER;
+use znodefs_wire::path::is_forbidden;
 
 /// The maximum length of names in bytes (`NAME_MAX`).
 pub const NAME_LENGTH_MAX: usize = 255;

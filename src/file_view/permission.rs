@@ -8,9 +8,10 @@
 //! that admits only the owner removes all other identities. Below an access rule, modes do not
 //! change the ACL.
 
-use crate::tls::{self, ClientTls};
-use crate::wire::role::{self, Role, rule};
-use crate::{Acl, Credential, Permissions, metadata};
+use znodefs_wire::role::{self, Role, rule};
+use znodefs_wire::{Acl, Permissions};
+
+use crate::metadata;
 
 /// The permissions of the `w` bit, except the owner's right to change the ACL.
 const WRITE: Permissions =
@@ -20,23 +21,6 @@ const WRITE: Permissions =
 /// parent directory does. The mode's bits for others then apply only to the users of mounts, like
 /// those for the group.
 pub const CONFINED: u32 = 0o1000000;
-
-/// Returns a client's ACL identities as (scheme, ID). A certificate with a role makes its subject
-/// the owner of new znodes, as a credential does.
-pub fn identities(credentials: &[Credential], tls: Option<&ClientTls>) -> Vec<(String, String)> {
-    let mut identities: Vec<_> = credentials.iter().map(Credential::identity).collect();
-    if let Some(tls) = tls
-        && let Some(certificate) = tls.certificates().first()
-        && let Some(role) = tls::role_of(certificate)
-    {
-        identities.extend(tls.subject().map(|subject| ("x509".into(), subject)));
-        identities.push((role::SCHEME.into(), role.name().into()));
-        for group in tls::groups_of(certificate) {
-            identities.push((rule::GROUP_SCHEME.into(), group.as_str().into()));
-        }
-    }
-    identities
-}
 
 /// Returns the permission bits of a stored mode, adapted to the znode's current type: a file may
 /// have become a directory, which readers may also search, and directories have the file `@data`.

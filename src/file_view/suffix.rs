@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::CreateMode;
+use znodefs_wire::CreateMode;
 
 /// The suffixes, without their values.
 pub const KEYS: [&str; 6] = ["eph", "seq", "fd", "pid", "ttl", "container"];
@@ -41,6 +41,7 @@ pub struct Suffix {
     pub container: bool,
 }
 
+/// Why a suffix is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SuffixError {
     /// An unknown suffix, as in `@foo`.
@@ -126,6 +127,7 @@ impl Suffix {
         self.is_ephemeral() || self.time_to_live.is_some()
     }
 
+    /// Returns whether the suffix asks for an ephemeral directory that can have entries.
     pub fn is_lock_directory(&self) -> bool {
         self.is_ephemeral() && self.container
     }

@@ -1,5 +1,8 @@
 //! Access control lists: permissions, identities, and the text format of zkCli. No I/O.
 
+#[doc(hidden)]
+pub mod metadata_entry;
+
 use std::fmt;
 
 use bytes::{BufMut, BytesMut};

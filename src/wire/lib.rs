@@ -16,9 +16,15 @@ mod digest;
 pub mod digest_md5;
 mod error_code;
 #[doc(hidden)]
+pub mod escape;
+#[doc(hidden)]
 pub mod filter;
 mod frame;
 pub mod jute;
+#[doc(hidden)]
+pub mod lock;
+#[doc(hidden)]
+pub mod lock_directory;
 pub mod membership;
 mod op_code;
 pub mod path;
@@ -46,7 +52,7 @@ pub use path::report;
 pub use request::{MultiOp, Request, RequestHeader, WatchSets};
 pub use response::{MultiResult, ReplyHeader, Response, TreeDigest};
 pub use stat::Stat;
-pub use watch::{AddWatchMode, EventType, KeeperState, WatchedEvent, WatcherType};
+pub use watch::{AddWatchMode, EventType, KeeperState, SessionState, WatchedEvent, WatcherType};
 pub use zxid::{Epoch, SessionId, Zxid};
 
 /// Reserved request numbers. Ordinary requests count up from 1.

@@ -157,3 +157,22 @@ impl WatcherType {
         types.get(usize::try_from(code.checked_sub(1)?).ok()?).copied()
     }
 }
+
+/// The state of a client's session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum SessionState {
+    /// No session yet.
+    Connecting,
+    /// Connected to a server.
+    Connected,
+    /// The connection is lost or silent, but the session may still exist. Events missed in this state
+    /// are delivered after reconnection, except those of persistent watches.
+    Suspended,
+    /// The servers ended the session and deleted its ephemeral znodes and watches. Final, unless
+    /// the client's option `renew_session` is set.
+    Expired,
+    /// The server rejected a credential. Final.
+    AuthFailed,
+    /// The client was closed. Final.
+    Closed,
+}

@@ -30,7 +30,6 @@ const PURE: &[&str] = &[
     "src/client/session.rs",
     "src/client/recipe/contender.rs",
     "src/file_view",
-    "src/file_view.rs",
     "src/wire",
     "server/core",
     "server/src/replica",

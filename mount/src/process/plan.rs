@@ -153,7 +153,7 @@ impl MountPlan {
     }
 
     fn identities(&self) -> Vec<(String, String)> {
-        znodefs::file_view::permission::identities(&self.credentials, self.tls.as_ref())
+        znodefs::connection::identities(&self.credentials, self.tls.as_ref())
     }
 
     pub(crate) fn has_role(&self) -> bool {

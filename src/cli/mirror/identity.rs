@@ -12,7 +12,8 @@ use notify::{RecommendedWatcher, RecursiveMode, Watcher};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 use znodefs::Credential;
-use znodefs::file_view::permission::{ProvedIdentities, identities};
+use znodefs::connection::identities;
+use znodefs::file_view::permission::ProvedIdentities;
 use znodefs::tls::ClientTls;
 
 use super::entry::digest;

@@ -6,6 +6,9 @@
 //! counter. A shared contender with a limit has that before its marker, so that every client can tell
 //! whether it holds the lock. Clients that do not know this see an ordinary shared contender.
 
+#[doc(inline)]
+pub use crate::wire::lock::LockMode;
+
 /// Used by kazoo's `Lock` and `WriteLock`.
 const EXCLUSIVE_MARKER: &str = "__lock__";
 /// Used by kazoo's `ReadLock`.
@@ -15,26 +18,15 @@ const LIMIT_MARKER: &str = "__limit";
 /// The number of digits that the server appends to a sequential znode.
 pub(super) const COUNTER_DIGITS: usize = 10;
 
-/// The mode of a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
-pub enum LockMode {
-    /// Excludes all other holders.
-    Exclusive,
-    /// Excludes exclusive holders.
-    Shared,
-}
-
-impl LockMode {
-    /// Returns the name to create a contender with; the server appends the counter. `unique`
-    /// identifies the contender if the reply to its creation is lost.
-    pub(crate) fn name_prefix(self, unique: u128, limit: usize) -> String {
-        match self {
-            LockMode::Exclusive => format!("{unique:032x}{EXCLUSIVE_MARKER}"),
-            LockMode::Shared if limit > 1 => {
-                format!("{unique:032x}{LIMIT_MARKER}{limit}{SHARED_MARKER}")
-            }
-            LockMode::Shared => format!("{unique:032x}{SHARED_MARKER}"),
+/// Returns the name to create a contender with; the server appends the counter. `unique`
+/// identifies the contender if the reply to its creation is lost.
+pub(crate) fn name_prefix(mode: LockMode, unique: u128, limit: usize) -> String {
+    match mode {
+        LockMode::Exclusive => format!("{unique:032x}{EXCLUSIVE_MARKER}"),
+        LockMode::Shared if limit > 1 => {
+            format!("{unique:032x}{LIMIT_MARKER}{limit}{SHARED_MARKER}")
         }
+        LockMode::Shared => format!("{unique:032x}{SHARED_MARKER}"),
     }
 }
 
@@ -135,11 +127,11 @@ mod tests {
     use super::*;
 
     fn exclusive(counter: u32) -> String {
-        format!("{}{counter:010}", LockMode::Exclusive.name_prefix(7, 1))
+        format!("{}{counter:010}", name_prefix(LockMode::Exclusive, 7, 1))
     }
 
     fn shared(counter: u32) -> String {
-        format!("{}{counter:010}", LockMode::Shared.name_prefix(9, 1))
+        format!("{}{counter:010}", name_prefix(LockMode::Shared, 9, 1))
     }
 
     fn blocker_counters(names: &[String], own: &str, limit: usize) -> Option<Vec<u32>> {
@@ -185,7 +177,7 @@ mod tests {
 
     #[test]
     fn shared_contenders_with_a_limit_count_each_other_and_wait_for_exclusive_ones() {
-        let two = |counter| format!("{}{counter:010}", LockMode::Shared.name_prefix(5, 2));
+        let two = |counter| format!("{}{counter:010}", name_prefix(LockMode::Shared, 5, 2));
         let names = [two(1), shared(2), two(3), two(4), shared(5), exclusive(6), two(7)];
         let expected = [vec![], vec![], vec![], vec![1, 3], vec![], vec![5], vec![6]];
         for (name, expected) in names.iter().zip(&expected) {

@@ -15,6 +15,7 @@ mod cleanup;
 mod pipelined;
 mod time_limit;
 
+use crate::recipe::contender::name_prefix;
 use std::future::{Future, poll_fn, ready};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::pin::{Pin, pin};
@@ -28,6 +29,8 @@ use super::contender::{self, Contender, LockMode};
 use super::event_hub::EventHub;
 use crate::operations::if_exists;
 use crate::stat::Stat;
+#[doc(inline)]
+pub use crate::wire::lock::LockTicket;
 use crate::wire::{CreateMode, ErrorCode, OpCode};
 use crate::zxid::SessionId;
 use crate::{Acl, path};
@@ -39,18 +42,6 @@ pub(super) use time_limit::TimeLimited;
 
 /// The pause before retrying a request after an outage.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Our contender in the queue of a lock. It exists until [`leave`] deletes it or its session ends.
-/// Dropping the ticket releases nothing.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct LockTicket {
-    /// The path of its znode.
-    pub contender: String,
-    /// Exclusive or shared.
-    pub mode: LockMode,
-    /// The session that owns the znode.
-    pub session: SessionId,
-}
 
 /// The position of a contender in its queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -217,7 +208,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
         &self,
         mode: LockMode,
     ) -> Entering<impl Future<Output = Result<LockTicket, Error>> + Send + use<S>> {
-        let prefix = mode.name_prefix(random_id(), self.limit);
+        let prefix = name_prefix(mode, random_id(), self.limit);
         Entering {
             created: self.create(&prefix, mode),
             cleanup: self.abandon_on_drop(&prefix),

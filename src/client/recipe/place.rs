@@ -5,8 +5,8 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::lock_directory::is_marked;
-use super::metadata_entry::{has_ttl_lock_mark, is_entry};
 use super::subtree::{absolute, ancestry};
+use crate::acl::metadata_entry::{has_ttl_lock_mark, is_entry};
 use crate::wire::role::rule::LOCKS_PATH;
 use crate::wire::{Request, Response};
 use crate::{Acl, Client, Error, ErrorCode, Operations, Stat, if_exists};

@@ -5,8 +5,9 @@ pub mod walk;
 
 use std::collections::VecDeque;
 
+use crate::Client;
+pub use crate::path::ancestry;
 use crate::wire::filter::MARKER_PREFIX;
-use crate::{Client, path};
 
 /// The greatest number of znodes with requests in flight.
 pub const WINDOW: usize = 500;
@@ -29,11 +30,6 @@ pub fn absolute(chroot: Option<&str>, path: &str) -> String {
         Some(chroot) if path == "/" => chroot.into(),
         _ => [chroot.unwrap_or_default(), path].concat(),
     }
-}
-
-/// Returns a path and its ancestors.
-pub fn ancestry(path: &str) -> impl Iterator<Item = &str> {
-    std::iter::successors(Some(path), |path| path::parent(path))
 }
 
 /// Sends a request for each item, [`WINDOW`] at a time, and passes the results on in order until

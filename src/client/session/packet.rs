@@ -5,8 +5,9 @@ use bytes::{Bytes, BytesMut};
 
 use super::watch_registry::SetWatchesKind;
 use super::{ClientSession, SessionHandler, take_header};
+use crate::SessionState;
 use crate::client_request::{ClientRequest, below_chroot, reply_error};
-use crate::delivery::{Delivery, FilterNews, SessionState};
+use crate::delivery::{Delivery, FilterNews};
 use crate::error::Error;
 use crate::request_queue::Reply;
 use crate::wire::filter::{self, EventDetail};

@@ -3,7 +3,7 @@
 use std::io::{BufWriter, Write};
 
 use znodefs::client::{Client, Operations};
-use znodefs::metadata::is_acl_pin;
+use znodefs::recipe::subtree::is_acl_pin;
 use znodefs::subtree::absolute;
 use znodefs::{ErrorCode, path};
 

@@ -1,6 +1,7 @@
 //! Takes a free lock in one round trip. Servers execute the requests of a session in order, so a
 //! listing that is sent right after the creation of a contender contains that contender.
 
+use crate::recipe::contender::name_prefix;
 use tokio::sync::oneshot;
 
 use super::{Entering, LockMode, LockQueue, LockTicket, QueuePosition, access, random_id};
@@ -21,7 +22,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
         may_be_missing: bool,
     ) -> (Entering<impl Future<Output = Result<LockTicket, Error>> + Send + use<S>>, FirstListing)
     {
-        let prefix = mode.name_prefix(random_id(), self.limit);
+        let prefix = name_prefix(mode, random_id(), self.limit);
         let created = self.create(&prefix, mode);
         let mut names = self.names();
         let parent = if may_be_missing { path::parent(&self.path) } else { None };

@@ -1,9 +1,9 @@
 //! The paths at which a lock is refused, and the marks by which it recognizes the locks of mounts.
 
 use super::lock_directory::{HOLDER, is_lock_directory, is_marked, may_be_lock_directory};
-use super::metadata_entry::has_ttl_lock_mark;
 use super::tree::Tree;
 use super::*;
+use crate::acl::metadata_entry::has_ttl_lock_mark;
 
 const FILE: Option<&str> = Some("/p is a file");
 const LOCK: Option<&str> = Some("/p is ephemeral or a mkdir lock");

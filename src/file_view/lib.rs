@@ -1,14 +1,17 @@
 //! How znodes appear as files: the rules that a mount and `znode mirror` share. No I/O.
 //!
-//! This module decides the type, [`names`] the name, and [`permission`] the mode. [`suffix`] parses
-//! the end of a name that says how to create a znode.
+//! This file decides the type, [`names`] the name, and [`permission`] the mode. [`metadata`] has what
+//! mounts store in an ACL, and [`suffix`] parses the end of a name that says how to create a znode.
+//! This crate is internal: the supported API is `znodefs-client`.
 
+pub mod duration;
+pub mod metadata;
 pub mod names;
 pub mod permission;
 pub mod suffix;
 
-use crate::recipe::lock_directory::is_marked;
-use crate::{Acl, Stat, metadata};
+use znodefs_wire::lock_directory::is_marked;
+use znodefs_wire::{Acl, Stat};
 
 /// The type of the file that shows a znode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,12 +6,11 @@
 //! those of a copy start again. So every tool that copies ACLs passes them through [`for_copy`] or
 //! [`for_import`] if it creates the znode, and through [`replacing`] if that exists.
 
-pub use crate::recipe::metadata_entry::{TTL_LOCK_MARK, has_ttl_lock_mark, is_entry};
-use crate::recipe::metadata_entry::{entry_with, fields_of};
-pub use crate::recipe::subtree::is_acl_pin;
-use crate::wire::filter::MARKER_PREFIX;
-use crate::wire::role::rule;
-use crate::{Acl, Permissions, Stat, Zxid};
+pub use znodefs_wire::acl::metadata_entry::{TTL_LOCK_MARK, has_ttl_lock_mark, is_entry};
+use znodefs_wire::acl::metadata_entry::{entry_with, fields_of};
+use znodefs_wire::filter::MARKER_PREFIX;
+use znodefs_wire::role::rule;
+use znodefs_wire::{Acl, Permissions, Stat, Zxid};
 
 /// The metadata field with the inode number of a renamed file. Copies must not inherit it.
 const INODE: &str = "inode";

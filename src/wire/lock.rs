@@ -1,0 +1,24 @@
+//! A client's place in the queue of a lock. The recipe is in `znodefs-client`.
+
+use crate::SessionId;
+
+/// The mode of a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+pub enum LockMode {
+    /// Excludes all other holders.
+    Exclusive,
+    /// Excludes exclusive holders.
+    Shared,
+}
+
+/// Our contender in the queue of a lock. It exists until `leave` deletes it or its session ends.
+/// Dropping the ticket releases nothing.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct LockTicket {
+    /// The path of its znode.
+    pub contender: String,
+    /// Exclusive or shared.
+    pub mode: LockMode,
+    /// The session that owns the znode.
+    pub session: SessionId,
+}
