@@ -2,20 +2,9 @@
 //! and listings. [`view`] is the state machine, and most other modules are its tables. [`Cache`]
 //! shares it and executes its effects.
 
-mod directory_times;
-mod expiring;
-pub(crate) mod file_times;
-pub(crate) mod inode_table;
-pub(crate) mod journal;
-pub(crate) mod listing;
-mod metadata_cache;
-pub(crate) mod page_cache;
 pub(crate) mod prefetch;
 pub(crate) mod reader;
 pub(crate) mod recent;
-pub(crate) mod replies;
-mod value_cache;
-pub(crate) mod view;
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::{Deref, DerefMut};
@@ -25,19 +14,20 @@ use std::time::{Duration, SystemTime};
 use fuser::Errno;
 use tokio::sync::Notify;
 use znodefs::Stat;
+use znodefs_mount_core::cache::file_times;
+use znodefs_mount_core::cache::inode_table::{Inode, InodeTable};
+use znodefs_mount_core::cache::journal::Moment;
+use znodefs_mount_core::cache::page_cache::{Lease, Pages};
+use znodefs_mount_core::cache::replies::ReplyCache;
+use znodefs_mount_core::events::remote_changes::ChangeNo;
+use znodefs_mount_core::kernel::{Forget, InodeNo};
+use znodefs_mount_core::view::effects::ViewEffect;
+use znodefs_mount_core::view::{KernelView, ViewOptions};
+use znodefs_mount_core::znode::{Content, Znode};
 
-use crate::events::remote_changes::ChangeNo;
 use crate::failure::{Result, require};
 use crate::kernel::mutex::{MappedMutexGuard, Mutex, MutexGuard, order};
-use crate::kernel::{Forget, InodeNo, Kernel, Timer};
-use crate::tree::{Content, Znode};
-use inode_table::InodeTable;
-pub(crate) use inode_table::{Dentry, Inode, ROOT};
-pub(crate) use journal::Moment;
-use page_cache::{Lease, Pages};
-use replies::ReplyCache;
-pub(crate) use view::{KernelView, calls::Outcome, replays::ReplayProgress};
-use view::{ViewOptions, effects::ViewEffect};
+use crate::kernel::{Kernel, Timer};
 
 /// How long a task waits for another one that lists the same directory. In an outage their timeouts
 /// must not add up.
@@ -186,7 +176,9 @@ impl Cache {
     }
 
     #[cfg(test)]
-    pub(crate) fn announcer(&self) -> MappedMutexGuard<'_, crate::events::announcer::Announcer> {
+    pub(crate) fn announcer(
+        &self,
+    ) -> MappedMutexGuard<'_, znodefs_mount_core::events::announcer::Announcer> {
         MutexGuard::map(self.view.lock(), |view| &mut view.announcer)
     }
 

@@ -72,9 +72,9 @@ use nix::unistd::Pid;
 use procfs_core::process::{Stat, Status};
 use procfs_core::{FromBufRead, FromRead};
 use serde::{Deserialize, Serialize};
+use znodefs_mount_core::kernel::{InodeNo, NO_PROCESS, NO_THREAD, RawPid, ThreadId};
 
 use crate::kernel::system::share_descriptors;
-use crate::kernel::{InodeNo, NO_PROCESS, NO_THREAD, RawPid, ThreadId};
 
 /// The user, group and thread behind a request of the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

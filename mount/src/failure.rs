@@ -3,10 +3,11 @@
 
 use std::fmt::Display;
 
-use crate::kernel::InodeNo;
 use fuser::Errno;
 use znodefs::ErrorCode;
 use znodefs::client::Error;
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::naming::NameError;
 
 pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
 
@@ -38,6 +39,13 @@ pub(crate) enum Failure {
 impl From<Errno> for Failure {
     fn from(errno: Errno) -> Failure {
         Failure::Plain(errno)
+    }
+}
+
+/// The failure of looking up an invalid name, as opposed to creating it.
+impl From<NameError> for Failure {
+    fn from(error: NameError) -> Failure {
+        if error == NameError::TooLong { Errno::ENAMETOOLONG } else { Errno::ENOENT }.into()
     }
 }
 

@@ -5,20 +5,14 @@
 //! The modules form layers, from the lowest: the state of a file, the policy, the commits, and the
 //! events that start a commit. `mount/README.md` lists them.
 
-pub(crate) mod changes;
 pub(crate) mod close_queue;
 pub(crate) mod closes;
 pub(crate) mod commit;
 pub(crate) mod fences;
 mod file_handle;
 pub(crate) mod handles;
-pub(crate) mod incomplete;
 pub(crate) mod length;
 pub(crate) mod looks;
-mod losses;
-pub(crate) mod open_file;
-pub(crate) mod policy;
-mod rewrites;
 pub(crate) mod saved;
 pub(crate) mod timer;
 

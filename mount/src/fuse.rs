@@ -32,9 +32,9 @@ use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use znodefs::client::Operations;
+use znodefs_mount_core::naming::MARKER_PREFIX;
 
 use crate::inotify::supervisor::{EventsDefect, ReplayHelper};
-use crate::naming::MARKER_PREFIX;
 use crate::ops::files::close::hard;
 use crate::ops::{Filesystem, files};
 use protocol::Protocol;

@@ -6,26 +6,32 @@ mod requests;
 use std::ffi::OsStr;
 use std::task::{Context, Poll, Waker};
 
-use fuser::{Errno, FileAttr, FileType};
+use fuser::{Errno, FileAttr};
+use znodefs::file_view::FileKind;
+pub use znodefs_mount_core::cache::inode_table::ROOT;
+pub use znodefs_mount_core::kernel::{
+    Forget, HandleNo, InodeNo, ReplayAction, ReplayCommand, ThreadId,
+};
+use znodefs_mount_core::locks::registry::Lock;
+pub use znodefs_mount_core::locks::table::LockKey;
+pub use znodefs_mount_core::naming::NAME_LENGTH_MAX;
+pub use znodefs_mount_core::process::{Opening, ProcessId, TICK};
 
-pub use crate::cache::inode_table::ROOT;
-pub use crate::cache::listing::DirectoryEntry;
 pub use crate::caller::Caller;
 pub use crate::caller::descriptors::Scans;
 pub use crate::caller::process::Proc;
-pub use crate::caller::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
+pub use crate::caller::processes::{Processes, RemovalCall};
 pub use crate::fuse::interruption::Signals;
 use crate::fuse::replay;
 pub use crate::kernel::system::SystemTimer;
-pub use crate::kernel::{Forget, Kernel, ReplayAction, ReplayCommand, ReplayError, Timer, Waiting};
-pub use crate::kernel::{HandleNo, InodeNo, ThreadId};
-use crate::locks::registry::Lock;
-pub use crate::locks::{queues::LockRequest, table::LockKey};
-pub use crate::metadata::AttributeChange;
-pub use crate::naming::NAME_LENGTH_MAX;
+pub use crate::kernel::{AttributeChange, Kernel, ReplayError, Timer, Waiting};
+pub use crate::locks::queues::LockRequest;
+pub use crate::ops::Filesystem;
 pub use crate::ops::cacheable::{LookupOutcome, Validity};
-pub use crate::ops::{Filesystem, directories::ListingValidity};
-pub use crate::ops::{files::Opened, lookup::LookupReply, rename::RenameKind};
+pub use crate::ops::directories::{DirectoryEntry, ListingValidity};
+pub use crate::ops::files::Opened;
+pub use crate::ops::lookup::LookupReply;
+pub use crate::ops::rename::RenameKind;
 pub use crate::tree::PendingReply;
 pub use requests::CacheableRequests;
 
@@ -44,8 +50,8 @@ pub mod take_over {
 
     use super::{Caller, Filesystem, LockRequest, Result};
     use crate::fuse::call::Call;
-    use crate::kernel::RequestId;
-    use crate::kernel::state::{decode, encode};
+    use znodefs_mount_core::kernel::RequestId;
+    use znodefs_mount_core::state::{decode, encode};
 
     pub async fn pause_replay(fs: &Filesystem) -> impl Send + use<> {
         fs.replayer.pause().await
@@ -91,7 +97,7 @@ impl Limits {
     /// Applies the compile-time limits, usual or tiny, to the mounts that this thread creates and
     /// runs.
     pub fn apply_to_thread(self) {
-        crate::options::limit::ARE_TINY.set(self != Limits::Default);
+        znodefs_mount_core::limit::ARE_TINY.set(self != Limits::Default);
     }
 }
 
@@ -150,7 +156,7 @@ impl Filesystem {
     pub fn forget_listing(&self, directory: InodeNo) { self.cache.forget(Forget::Listing(directory)); }
     pub fn replayed_lookup(&self, parent: InodeNo, name: &OsStr) -> Result<LookupReply>
         { replay::lookup(self, parent, name) }
-    pub fn replayed_creation(&self, parent: InodeNo, name: &OsStr, kind: FileType) -> Result<LookupReply>
+    pub fn replayed_creation(&self, parent: InodeNo, name: &OsStr, kind: FileKind) -> Result<LookupReply>
         { replay::create(self, parent, name, kind) }
     pub fn replayed_removal(&self, parent: InodeNo, name: &OsStr) -> Result<()>
         { replay::remove(self, parent, name) }

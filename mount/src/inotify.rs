@@ -4,13 +4,9 @@
 //! a [`case`] for the [`policy`], whose steps become a [`plan`]. The helper's requests are answered
 //! from the plan's [`intents`].
 
-mod case;
 mod compare;
 pub(crate) mod entrances;
 pub(crate) mod helper;
-pub(crate) mod intents;
-mod plan;
-mod policy;
 pub(crate) mod replayer;
 pub(crate) mod supervisor;
 

@@ -12,7 +12,6 @@
 
 mod cache;
 mod caller;
-mod events;
 mod failure;
 mod files;
 mod fuse;
@@ -21,8 +20,6 @@ pub mod harness;
 mod inotify;
 mod kernel;
 mod locks;
-mod metadata;
-mod naming;
 mod ops;
 mod options;
 mod process;

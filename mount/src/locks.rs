@@ -9,10 +9,8 @@ mod in_flight;
 pub(crate) mod leftovers;
 pub(crate) mod queues;
 mod refusals;
-pub(crate) mod registry;
 pub(crate) mod saved;
 mod stop;
-pub(crate) mod table;
 pub(crate) mod take_back;
 pub(crate) mod unfenced;
 pub(crate) mod warnings;
@@ -24,18 +22,19 @@ use fuser::Errno;
 use znodefs::client::Operations;
 use znodefs::program::log::Limiter;
 use znodefs::{Stat, Zxid};
+use znodefs_mount_core::kernel::{InodeNo, NO_THREAD, ThreadId};
+use znodefs_mount_core::locks::ephemerals::{Ephemeral, Ephemerals};
+use znodefs_mount_core::locks::holder::{HOLDER_GRACE_PERIOD, LockedFile};
+use znodefs_mount_core::locks::registry::{Lock, LockId, Registry, ids};
+use znodefs_mount_core::process::{Opening, ProcessId};
+use znodefs_mount_core::rename::NewStats;
+use znodefs_mount_core::znode::OwnZnode;
 
-use self::ephemerals::Ephemeral;
-use crate::caller::processes::{Opening, ProcessId, Processes};
+use crate::caller::processes::Processes;
 use crate::failure::{Attempt, Failure, Result};
 use crate::kernel::mutex::{Mutex, MutexGuard, order};
-use crate::kernel::{InodeNo, NO_THREAD, ThreadId};
-use crate::tree::own_znode::OwnZnode;
-use crate::tree::rename::NewStats;
 use crate::tree::{CallProgress, Tree};
-use holder::{HOLDER_GRACE_PERIOD, LockedFile};
 use queues::Queues;
-use registry::{Lock, LockId, Registry, ids};
 
 /// Returns the open files of an inode.
 type Openings = Arc<dyn Fn(InodeNo) -> Vec<Opening> + Send + Sync>;
@@ -61,7 +60,7 @@ pub(crate) struct Locks {
     in_flight: Mutex<Vec<in_flight::InFlight>>,
     creations: Mutex<Vec<take_back::Creation>>,
     leftovers: Mutex<leftovers::Leftovers>,
-    ephemerals: Mutex<ephemerals::Ephemerals, order::Ephemerals>,
+    ephemerals: Mutex<Ephemerals, order::Ephemerals>,
     refusals: Mutex<refusals::Refusals>,
     warnings: Mutex<Limiter<(warnings::Topic, String)>>,
 }

@@ -24,18 +24,20 @@ pub(crate) mod xattr;
 
 use std::sync::Arc;
 
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::metadata::permission::ProvedIdentities;
+use znodefs_mount_core::view::ViewOptions;
+
 use crate::cache::Cache;
 use crate::cache::prefetch::Prefetcher;
 use crate::cache::reader::Reader;
 use crate::cache::recent::Recent;
-use crate::cache::view::ViewOptions;
 use crate::caller::processes::Processes;
 use crate::files::OpenFiles;
 use crate::files::commit::Committer;
 use crate::inotify::replayer::Replayer;
-use crate::kernel::{InodeNo, Kernel, Timer};
+use crate::kernel::{Kernel, Timer};
 use crate::locks::Locks;
-use crate::metadata::permission::ProvedIdentities;
 use crate::options::MountOptions;
 use crate::tree::barriers::Barriers;
 use crate::tree::stale::Stale;

@@ -1,8 +1,8 @@
 //! The options that decide how a tree is shown, and to whom.
 
-pub(crate) mod limit;
-
 use std::time::Duration;
+
+use znodefs_mount_core::limit::Budget;
 
 /// The default of [`MountOptions::cached_bytes_max`].
 pub(crate) const CACHED_BYTES_MAX_DEFAULT: usize = 64 << 20;
@@ -88,27 +88,5 @@ impl Default for MountOptions {
             close_after_rename: false,
             budget: Budget::default(),
         }
-    }
-}
-
-/// The cache limits for inodes and replies that no program holds open or watches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Budget {
-    /// `cache_names=`: the maximum number of unused entries in each cache.
-    pub names: usize,
-    /// `cache_time=`: the time between two sweeps.
-    pub time: Duration,
-}
-
-impl Default for Budget {
-    fn default() -> Budget {
-        Budget { names: 1 << 17, time: Duration::from_secs(4 * 60) }
-    }
-}
-
-impl Budget {
-    /// Returns the batch size, in entries, for long jobs such as a sweep.
-    pub(crate) fn slice(self) -> usize {
-        (self.names / 128).clamp(2, 1024)
     }
 }

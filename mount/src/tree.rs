@@ -17,10 +17,8 @@ pub(crate) mod once;
 pub(crate) mod outage;
 pub(crate) mod own_znode;
 mod read;
-pub(crate) mod rename;
 pub(crate) mod stale;
 mod target;
-mod znode;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -41,7 +39,6 @@ pub(crate) use change::next_version;
 use change::oversize::Oversize;
 pub(crate) use context::CallProgress;
 pub(crate) use target::Target;
-pub(crate) use znode::{Content, Shape, Znode, count_child};
 
 /// The argument `watch` of a read that sets no watch.
 pub(crate) const NO_WATCH: bool = false;

@@ -16,7 +16,7 @@ use znodefs_tests::binaries::source_directory;
 const FILE_LINES_MAX: usize = 800;
 
 /// State machines, whose time, randomness, files and sockets are inputs so that the simulator can
-/// run them. The crates `server/core` and `src/wire` have no dependencies for I/O, so this only
+/// run them. The crates among them have no dependencies for I/O, so this only
 /// looks for the standard library.
 const PURE: &[&str] = &[
     "src/cli/mirror/entry.rs",
@@ -34,20 +34,9 @@ const PURE: &[&str] = &[
     "server/core",
     "server/src/replica",
     "server/src/replica.rs",
-    "mount/src/cache",
-    "mount/src/events",
-    "mount/src/files/changes.rs",
-    "mount/src/files/open_file.rs",
-    "mount/src/files/policy.rs",
-    "mount/src/inotify/case.rs",
-    "mount/src/inotify/plan.rs",
-    "mount/src/inotify/policy.rs",
+    "mount/core",
     "mount/src/locks/holder",
     "mount/src/locks/holder.rs",
-    "mount/src/locks/table.rs",
-    "mount/src/naming",
-    "mount/src/naming.rs",
-    "mount/src/tree/znode.rs",
 ];
 
 /// Names that give access to clocks, randomness or I/O.
@@ -60,7 +49,9 @@ const IMPURE: &[&str] = &[
     "TcpStream",
     "UdpSocket",
     "Instant",
-    "SystemTime",
+    "SystemTime::now",
+    ".elapsed(",
+    "\"/proc",
     " rand::",
     "getrandom",
     "Rng::new",

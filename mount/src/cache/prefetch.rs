@@ -6,11 +6,6 @@
 //! [`plan`] says what, by name or in [`inode_order`], and [`trails`] finds the attributes that
 //! expire together.
 
-mod inode_order;
-mod plan;
-mod trails;
-mod walk;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -18,18 +13,20 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use znodefs::client::Operations;
 use znodefs::path;
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::cache::listing::{EntryKind, Item};
+use znodefs_mount_core::kernel::{NO_THREAD, ThreadId};
+use znodefs_mount_core::prefetch::inode_order::{InodeOrder, SORTED_BY_FTS};
+use znodefs_mount_core::prefetch::plan::{self, Need, is_missing, is_worth_listing};
+use znodefs_mount_core::prefetch::trails::Trails;
+use znodefs_mount_core::prefetch::walk::{WalkId, Walks};
+use znodefs_mount_core::znode::{Shape, Znode};
 
-use super::Inode;
-use super::listing::{EntryKind, Item};
 use super::reader::Reader;
 use crate::failure::Result;
+use crate::kernel::Waiting;
 use crate::kernel::mutex::Mutex;
-use crate::kernel::{NO_THREAD, ThreadId, Waiting};
-use crate::tree::{NO_WATCH, Shape, Znode};
-use inode_order::{InodeOrder, SORTED_BY_FTS};
-use plan::{Need, is_missing, is_worth_listing};
-use trails::Trails;
-use walk::{WalkId, Walks};
+use crate::tree::NO_WATCH;
 
 pub(crate) struct Prefetcher {
     reader: Reader,

@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use znodefs::client::Operations;
 use znodefs::{Stat, path};
+use znodefs_mount_core::cache::inode_table::Replacement;
+use znodefs_mount_core::cache::metadata_cache::Follows;
+use znodefs_mount_core::limit::Limit;
+use znodefs_mount_core::stale::last_known::Read;
+use znodefs_mount_core::view::absence::Proof;
+use znodefs_mount_core::znode::Znode;
 
-use super::inode_table::Replacement;
 use super::{Cache, ListingGuard};
-use crate::cache::metadata_cache::Follows;
-use crate::cache::view::absence::Proof;
 use crate::failure::Result;
-use crate::options::limit::Limit;
-use crate::tree::stale::Read;
-use crate::tree::{NO_WATCH, Tree, Znode};
+use crate::tree::{NO_WATCH, Tree};
 
 /// From this many names on, a cached listing is revalidated with the directory's stat before it is
 /// requested again.

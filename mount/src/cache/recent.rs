@@ -7,11 +7,11 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use znodefs_mount_core::cache::Moment;
+use znodefs_mount_core::kernel::{InodeNo, ThreadId};
+use znodefs_mount_core::limit::Limit;
 
-use super::Moment;
 use crate::kernel::mutex::Mutex;
-use crate::kernel::{InodeNo, ThreadId};
-use crate::options::limit::Limit;
 
 /// The maximum number of entries.
 const ENTRIES_MAX: Limit = Limit::new(1024, 32);
@@ -48,7 +48,7 @@ pub(crate) struct Recent(Mutex<Entries>);
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Entries {
-    #[serde(with = "crate::kernel::state::pairs")]
+    #[serde(with = "znodefs_mount_core::state::pairs")]
     by_act: HashMap<(ThreadId, Act), Entry>,
 }
 
@@ -125,7 +125,7 @@ impl Recent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cache::journal::Journal;
+    use znodefs_mount_core::cache::journal::Journal;
 
     #[test]
     fn a_lookup_answers_one_getattr_of_the_same_thread_and_inode() {

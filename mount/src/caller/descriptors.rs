@@ -17,11 +17,11 @@ use lru::LruCache;
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, openat};
 use nix::sys::stat::Mode;
+use znodefs_mount_core::kernel::{InodeNo, ThreadId};
 
 use super::execve::unless_avoided;
 use crate::kernel::mutex::Mutex;
 use crate::kernel::system::Descriptor;
-use crate::kernel::{InodeNo, ThreadId};
 pub use scans::Scans;
 
 /// The number of hints to keep. A search without its hint costs a scan.

@@ -23,8 +23,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use znodefs_mount_core::kernel::ThreadId;
+
 use super::read_proc;
-use crate::kernel::ThreadId;
 use crate::kernel::mutex::Mutex;
 
 /// Far longer than an execve(2) that waits for nothing holds its lock.

@@ -8,8 +8,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tokio::sync::SetOnce;
+use znodefs_mount_core::kernel::RequestId;
 
-use crate::kernel::RequestId;
 use crate::kernel::mutex::Mutex;
 
 tokio::task_local! {

@@ -4,13 +4,10 @@ use std::collections::HashSet;
 
 use nix::unistd::{Pid, getpgid};
 use procfs_core::process::{Stat, StatFlags};
-use serde::{Deserialize, Serialize};
+use znodefs_mount_core::kernel::{InodeNo, RawPid, ThreadId};
+use znodefs_mount_core::process::{Job, TICK};
 
-use super::processes::TICK;
-use super::status_of;
-use super::{Caller, descriptors, is_in_proc, numbers_in, stat_of};
-use crate::kernel::RawPid;
-use crate::kernel::{InodeNo, ThreadId};
+use super::{Caller, descriptors, is_in_proc, numbers_in, stat_of, status_of};
 
 /// Commands that create a lock for the script that runs them, and exit.
 const TOOLS: [&str; 6] = ["mkdir", "ln", "mktemp", "dd", "sudo", "timeout"];
@@ -48,57 +45,44 @@ impl Caller {
     }
 }
 
-/// A script's process and its process group. Background jobs stay in that group when the script ends.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Job {
-    group: i32,
-    /// The script's parent, unless the script leads the group.
-    parent: Option<i32>,
-    /// The time and the last PID when the script wrote its PID. Older processes of the group are no
-    /// jobs of the lock, and may be waiting for it.
-    start: (u64, i32),
+pub(crate) fn job_of(process: Caller) -> Option<Job> {
+    let Stat { pid, ppid, pgrp: group, .. } = stat_of(process.thread)?;
+    let ticks = znodefs::recipe::boot_time().as_millis() / TICK.as_millis();
+    let load = std::fs::read_to_string("/proc/loadavg").ok()?;
+    let last_pid = load.split_whitespace().last()?.parse().ok()?;
+    Some(Job { group, parent: (pid != group).then_some(ppid), start: (ticks as u64, last_pid) })
 }
 
-impl Job {
-    pub(crate) fn of(process: Caller) -> Option<Job> {
-        let Stat { pid, ppid, pgrp: group, .. } = stat_of(process.thread)?;
-        let ticks = znodefs::recipe::boot_time().as_millis() / TICK.as_millis();
-        let load = std::fs::read_to_string("/proc/loadavg").ok()?;
-        let last_pid = load.split_whitespace().last()?.parse().ok()?;
-        Some(Job { group, parent: (pid != group).then_some(ppid), start: (ticks as u64, last_pid) })
-    }
+/// Returns whether the processes from the script's parent up to the group's leader still run.
+/// Otherwise their children are orphans too, and look like the script's.
+fn has_its_callers(job: Job) -> bool {
+    let of = |pid: i32| stat_of(ThreadId::main_of(pid as u32));
+    job.parent.is_none_or(|parent| {
+        std::iter::successors(of(parent), |child| of(child.ppid))
+            .take_while(|caller| caller.pgrp == job.group && caller.state != 'Z')
+            .any(|caller| caller.pid == job.group)
+    })
+}
 
-    /// Returns whether the processes from the script's parent up to the group's leader still run.
-    /// Otherwise their children are orphans too, and look like the script's.
-    fn has_its_callers(self) -> bool {
-        let of = |pid: i32| stat_of(ThreadId::main_of(pid as u32));
-        self.parent.is_none_or(|parent| {
-            std::iter::successors(of(parent), |child| of(child.ppid))
-                .take_while(|caller| caller.pgrp == self.group && caller.state != 'Z')
-                .any(|caller| caller.pid == self.group)
+/// Returns a younger process of the group that has lost its parent.
+pub(crate) fn find_orphan(job: Job) -> Option<RawPid> {
+    // An orphan's parent is process 1 of a namespace, or a subreaper such as systemd. One in the
+    // group has children of its own there.
+    let is_reaper = |parent: ThreadId, session| {
+        let pids = status_of(parent).and_then(|status| status.nspid).unwrap_or_default();
+        stat_of(parent).is_some_and(|stat| {
+            stat.pgrp != job.group && (pids.last() == Some(&1) || stat.session != session)
         })
-    }
-
-    /// Returns a younger process of the group that has lost its parent.
-    pub(crate) fn find_orphan(self) -> Option<RawPid> {
-        // An orphan's parent is process 1 of a namespace, or a subreaper such as systemd. One in the
-        // group has children of its own there.
-        let is_reaper = |parent: ThreadId, session| {
-            let pids = status_of(parent).and_then(|status| status.nspid).unwrap_or_default();
-            stat_of(parent).is_some_and(|stat| {
-                stat.pgrp != self.group && (pids.last() == Some(&1) || stat.session != session)
-            })
-        };
-        let is_orphan = |stat: &Stat| {
-            stat.state != 'Z'
-                && (stat.starttime, stat.pid) > self.start
-                && is_reaper(ThreadId::main_of(stat.ppid as u32), stat.session)
-        };
-        // getpgid(2) never waits, unlike a read of a stranger's `stat`.
-        let group = Ok(Pid::from_raw(self.group));
-        let members =
-            numbers_in("/proc").filter(|pid| getpgid(Some(Pid::from_raw(*pid as i32))) == group);
-        let orphan = members.map(ThreadId::main_of).filter_map(stat_of).find(is_orphan)?;
-        self.has_its_callers().then_some(orphan.pid as RawPid)
-    }
+    };
+    let is_orphan = |stat: &Stat| {
+        stat.state != 'Z'
+            && (stat.starttime, stat.pid) > job.start
+            && is_reaper(ThreadId::main_of(stat.ppid as u32), stat.session)
+    };
+    // getpgid(2) never waits, unlike a read of a stranger's `stat`.
+    let group = Ok(Pid::from_raw(job.group));
+    let members =
+        numbers_in("/proc").filter(|pid| getpgid(Some(Pid::from_raw(*pid as i32))) == group);
+    let orphan = members.map(ThreadId::main_of).filter_map(stat_of).find(is_orphan)?;
+    has_its_callers(job).then_some(orphan.pid as RawPid)
 }

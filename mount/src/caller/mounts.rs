@@ -4,9 +4,9 @@ use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::kernel::{RawPid, ThreadId};
 use procfs_core::process::MountInfo;
 use znodefs::program::mount_table::unescape;
+use znodefs_mount_core::kernel::{RawPid, ThreadId};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MountEntry {

@@ -1,8 +1,9 @@
 //! The namespaces and the systemd service of a process, which a successor must share with its
 //! predecessor.
 
-use crate::kernel::RawPid;
 use std::os::unix::fs::MetadataExt;
+
+use znodefs_mount_core::kernel::RawPid;
 
 /// Returns the identity of the PID namespace, in which the kernel names the callers of a mount.
 pub(crate) fn pid_namespace() -> Option<u64> {

@@ -3,11 +3,11 @@
 //! moves descriptors.
 
 use procfs_core::process::StatFlags;
+use znodefs_mount_core::kernel::{RawPid, ThreadId};
+use znodefs_mount_core::process::{Opening, TICK};
 
 use super::descriptors::{self, Open};
-use super::processes::{Opening, TICK};
 use super::{Caller, is_in_proc, read_proc, stat_of, threads_of};
-use crate::kernel::{RawPid, ThreadId};
 
 /// Standard output and standard error.
 const OUTPUTS: [u32; 2] = [1, 2];

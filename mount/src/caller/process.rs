@@ -11,19 +11,20 @@ use nix::unistd::Pid;
 use procfs_core::process::Stat;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use znodefs_mount_core::kernel::{InodeNo, NO_PROCESS, RawPid, ThreadId};
+use znodefs_mount_core::process::{Job, Opening, ProcessId, TICK};
 
 use super::descriptors::Scans;
-use super::locks::Job;
-use super::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
+use super::locks::{find_orphan, job_of};
+use super::processes::{Processes, RemovalCall};
 use super::system_call::{
     has_path_argument, is_removing, only_creates, only_reads, removal_call, wants_process_lock,
     writes_at_path,
 };
 use super::{Caller, execve, exists, is_thread_of, numbers_in, stat_of, status_of, warn_invisible};
+use crate::kernel::Waiting;
 use crate::kernel::mutex::Mutex;
 use crate::kernel::system::pidfd_open;
-use crate::kernel::{InodeNo, NO_PROCESS, ThreadId};
-use crate::kernel::{RawPid, Waiting};
 
 /// The maximum number of ancestors. PIDs that are reused during the search could form a cycle.
 const DEPTH_MAX: usize = 256;
@@ -201,11 +202,11 @@ impl Processes for Proc {
     }
 
     fn job_of(&self, script: ProcessId) -> Option<Job> {
-        Job::of(Caller::of_process(script.pid))
+        job_of(Caller::of_process(script.pid))
     }
 
     fn find_orphan(&self, job: Job) -> Option<ProcessId> {
-        self.lineage(ThreadId::main_of(job.find_orphan()?)).first().copied()
+        self.lineage(ThreadId::main_of(find_orphan(job)?)).first().copied()
     }
 
     fn watch(&self, process: ProcessId) -> Result<Waiting<()>, Errno> {

@@ -5,34 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::Errno;
-use serde::{Deserialize, Serialize};
+use znodefs_mount_core::kernel::{RawPid, ThreadId};
+use znodefs_mount_core::process::{Job, Opening, ProcessId};
 
 use super::descriptors::Scans;
-use super::locks::Job;
 use super::{Caller, execve};
 use crate::kernel::Waiting;
-use crate::kernel::{InodeNo, RawPid, ThreadId};
-
-/// The resolution of [`ProcessId::started`].
-pub const TICK: Duration = Duration::from_millis(10);
-
-/// Identifies a process by PID and start time, since PIDs are reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ProcessId {
-    /// The PID in the mount's PID namespace; never 0.
-    pub pid: RawPid,
-    /// The start time by the clock of [`Processes::now`], rounded down; zero if `/proc` hides the
-    /// process.
-    pub started: Duration,
-}
-
-/// When, and by which thread, a file was opened. It identifies an open file of an inode.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Opening {
-    pub inode: InodeNo,
-    pub thread: ThreadId,
-    pub time: Duration,
-}
 
 /// A system call that removes the last name of its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,10 +11,10 @@
 use std::time::Duration;
 
 use procfs_core::process::{Stat, StatFlags, Status};
+use znodefs_mount_core::kernel::{NO_THREAD, ThreadId};
 
 use super::interrupt::Interrupt;
 use super::{Caller, exists, read_proc, stat_of, status_of, threads_of};
-use crate::kernel::{NO_THREAD, ThreadId};
 
 /// The interval between checks of a waiting thread, and the time that a call gets in any case.
 const INTERVAL: Duration = Duration::from_millis(20);

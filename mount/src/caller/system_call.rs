@@ -4,10 +4,11 @@
 use std::sync::Once;
 use std::time::Duration;
 
+use znodefs_mount_core::kernel::ThreadId;
+
 use super::execve::unless_avoided;
 use super::processes::RemovalCall;
 use super::{Caller, read_proc};
-use crate::kernel::ThreadId;
 
 #[cfg(target_arch = "x86_64")]
 const RENAMEAT: libc::c_long = libc::SYS_renameat;

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use znodefs::SessionId;
+use znodefs_mount_core::kernel::{HandleNo, InodeNo};
+use znodefs_mount_core::locks::table::LockKey;
 
 use super::{FileHandle, OpenFiles};
 use crate::caller::Caller;
 use crate::kernel::mutex::{Mutex, order};
-use crate::kernel::{HandleNo, InodeNo};
-use crate::locks::table::LockKey;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Close {

@@ -10,14 +10,15 @@
 
 use std::time::Duration;
 
+use znodefs_mount_core::files::open_file::usage::Usage;
+use znodefs_mount_core::files::policy::Trigger;
+use znodefs_mount_core::kernel::{RawPid, ThreadId};
+use znodefs_mount_core::process::Opening;
+
 use super::FileHandle;
 use super::commit::{CommitContext, Committer};
-use super::open_file::usage::Usage;
-use super::policy::Trigger;
 use crate::caller::output::WrittenFile;
-use crate::caller::processes::Opening;
 use crate::caller::{Caller, exists};
-use crate::kernel::{RawPid, ThreadId};
 
 /// What remains of an open file in the process that closes a descriptor of it.
 #[derive(Default)]

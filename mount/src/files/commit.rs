@@ -19,28 +19,31 @@ use fuser::Errno;
 use tokio::sync::{RwLock, RwLockReadGuard};
 use znodefs::client::{Error, Operations};
 use znodefs::{ErrorCode, Stat};
+use znodefs_mount_core::cache::{Inode, Moment};
+use znodefs_mount_core::files::changes::Changes;
+use znodefs_mount_core::files::incomplete::IncompleteFiles;
+use znodefs_mount_core::files::losses::Losses;
+use znodefs_mount_core::files::open_file::stream::Due;
+use znodefs_mount_core::files::open_file::usage::EarlyLook;
+use znodefs_mount_core::files::open_file::{Commit, CommitExtent, Value};
+use znodefs_mount_core::files::policy::{ErrorRecipient, Relation, Trigger, decide};
+use znodefs_mount_core::files::rewrites::Rewrites;
+use znodefs_mount_core::kernel::{InodeNo, NO_THREAD, ThreadId};
+use znodefs_mount_core::locks::registry::{Fence, Lock};
+use znodefs_mount_core::metadata::permission::ProvedIdentities;
+use znodefs_mount_core::view::aliases::Relayed;
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::Content;
 
-use super::changes::Changes;
 use super::close_queue::CloseQueue;
 use super::file_handle::Fences;
-use super::incomplete::IncompleteFiles;
-use super::losses::Losses;
-use super::open_file::stream::Due;
-use super::open_file::usage::EarlyLook;
-use super::open_file::{Commit, CommitExtent, Value};
-use super::policy::{ErrorRecipient, Relation, Trigger, decide};
-use super::rewrites::Rewrites;
 use super::{FileHandle, OpenFiles};
-use crate::cache::view::aliases::Relayed;
-use crate::cache::{Arrival, Cache, Inode, Moment, Outcome};
+use crate::cache::{Arrival, Cache};
 use crate::caller::is_thread_of;
 use crate::failure::{Failure, Result};
 use crate::kernel::mutex::{Mutex, order};
-use crate::kernel::{InodeNo, NO_THREAD, ThreadId};
 use crate::locks::Locks;
-use crate::locks::registry::{Fence, Lock};
-use crate::metadata::permission::ProvedIdentities;
-use crate::tree::{Content, Tree, next_version};
+use crate::tree::{Target, Tree, next_version};
 
 /// How often a read or a commit is retried in a new session after the session has expired.
 pub(crate) const EXPIRIES_MAX: u32 = 3;
@@ -301,7 +304,7 @@ impl Committer {
             }
             let send = async {
                 self.rebase(&inode, &mut pending).await?;
-                self.send_with_times(file, &inode.target(), &pending, stage).await
+                self.send_with_times(file, &Target::of(&inode), &pending, stage).await
             };
             let send = self.locks.guard_commit(&fences, &inode.path, Box::pin(send));
 
@@ -481,7 +484,7 @@ impl Committer {
             let base = Value { data: Bytes::new(), version: 0 };
             let mut commit = Commit::ReadModify { changes: Changes::truncation(0), base };
             self.rebase(&inode, &mut commit).await?;
-            self.send_with_times(file, &inode.target(), &commit, CommitKind::CloseSignal).await
+            self.send_with_times(file, &Target::of(&inode), &commit, CommitKind::CloseSignal).await
         };
         let content = Box::pin(finished).await.ok()?;
 

@@ -5,17 +5,18 @@ use std::sync::{Arc, Weak};
 
 use fuser::Errno;
 use znodefs::client::Operations;
+use znodefs_mount_core::files::policy::Trigger;
+use znodefs_mount_core::kernel::{NO_THREAD, ThreadId};
+use znodefs_mount_core::locks::registry::{Fence, Lock, LockId};
+use znodefs_mount_core::locks::table::LockKey;
+use znodefs_mount_core::process::{Opening, TICK};
 
 use super::FileHandle;
 use super::commit::Committer;
 use super::file_handle::{Fences, Writer};
-use super::policy::Trigger;
 use crate::caller::descriptors::Scans;
-use crate::caller::processes::{Opening, Processes, TICK, inspect};
+use crate::caller::processes::{Processes, inspect};
 use crate::failure::Result;
-use crate::kernel::{NO_THREAD, ThreadId};
-use crate::locks::registry::{Fence, Lock, LockId};
-use crate::locks::table::LockKey;
 use crate::tree::outage::POLL_PAUSE;
 
 impl Committer {

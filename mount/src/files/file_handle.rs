@@ -7,17 +7,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use fuser::Errno;
 use serde::{Deserialize, Serialize};
 use znodefs::SessionId;
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::files::open_file::OpenFile;
+use znodefs_mount_core::kernel::{InodeNo, RawPid, ThreadId};
+use znodefs_mount_core::locks::registry::Fence;
+use znodefs_mount_core::metadata::Times;
+use znodefs_mount_core::process::Opening;
 
 use super::handles::Handles;
-use super::open_file::OpenFile;
-use crate::cache::Inode;
-use crate::caller::processes::Opening;
 use crate::failure::{Result, require};
 use crate::kernel::mutex::{Mutex, MutexGuard, order};
-use crate::kernel::{InodeNo, RawPid, ThreadId};
 use crate::locks::queues::LockTerms;
-use crate::locks::registry::Fence;
-use crate::metadata::Times;
 
 /// The open files of the mount.
 pub(crate) type OpenFiles = Handles<FileHandle>;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use znodefs_mount_core::kernel::{HandleNo, InodeNo};
 
 use crate::kernel::mutex::{Mutex, order};
-use crate::kernel::{HandleNo, InodeNo};
 
 pub(crate) struct Handles<T>(Mutex<Tables<T>, order::Handles>);
 

@@ -3,10 +3,11 @@
 //! length, except while a program changes the file through `O_RDWR`: the kernel has one `i_size`
 //! for all processes, and that program relies on it.
 
+use znodefs_mount_core::files::open_file::OpenMode;
+use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_THREAD, ThreadId};
+
 use super::OpenFiles;
-use super::open_file::OpenMode;
 use crate::caller::{Caller, is_thread_of};
-use crate::kernel::{HandleNo, InodeNo, NO_THREAD, ThreadId};
 
 /// The facts about an open file, copied so that no lock is held while `/proc` is read.
 struct Lengths {
@@ -93,9 +94,9 @@ impl OpenFiles {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::caller::processes::Opening;
     use crate::files::FileHandle;
-    use crate::files::open_file::OpenFile;
+    use znodefs_mount_core::files::open_file::OpenFile;
+    use znodefs_mount_core::process::Opening;
 
     #[tokio::test]
     async fn a_writing_process_sees_the_length_with_its_pending_changes() {

@@ -2,8 +2,9 @@
 //! after the commit. A watcher that reads in between finds the old value, so the commit must raise
 //! the event again.
 
+use znodefs_mount_core::files::open_file::usage::EarlyLook;
+
 use super::FileHandle;
-use super::open_file::usage::EarlyLook;
 use crate::caller::Caller;
 
 impl FileHandle {

@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Deserialize, Serialize};
 use znodefs::Zxid;
+use znodefs_mount_core::files::incomplete::Gap;
+use znodefs_mount_core::files::losses::Losses;
+use znodefs_mount_core::locks::registry::Fence;
 
 use super::FileHandle;
 use super::close_queue::SavedClose;
 use super::commit::Committer;
 use super::handles::SavedHandles;
-use super::incomplete::Gap;
-use super::losses::Losses;
-use crate::locks::registry::Fence;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedFiles {

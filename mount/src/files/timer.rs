@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use fuser::Errno;
 use znodefs::client::{Error, Operations};
+use znodefs_mount_core::files::open_file::stream::Due;
+use znodefs_mount_core::files::policy::{ErrorRecipient, Trigger};
+use znodefs_mount_core::kernel::{InodeNo, NO_THREAD};
 
 use super::FileHandle;
 use super::commit::{CommitContext, Committer};
-use super::open_file::stream::Due;
-use super::policy::{ErrorRecipient, Trigger};
 use crate::failure::Failure;
-use crate::kernel::{InodeNo, NO_THREAD};
 
 const TICK: Duration = Duration::from_millis(100);
 

@@ -19,20 +19,19 @@ use fuser::{
 use tokio::runtime::Handle;
 use znodefs::mount_request::Question;
 use znodefs::recipe::LockMode;
+use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_PROCESS, RawPid, ThreadId};
+use znodefs_mount_core::locks::table::{LockKey, Range};
 
 use super::call::Call;
 use super::protocol::Protocol;
 use super::reply::Reply;
 use super::route::Router;
-use crate::cache::listing::DirectoryEntry;
 use crate::caller::Caller;
+use crate::kernel::AttributeChange;
 use crate::kernel::mutex::Mutex;
-use crate::kernel::{HandleNo, InodeNo, NO_PROCESS, RawPid, ThreadId};
 use crate::locks::queues::LockRequest;
-use crate::locks::table::{LockKey, Range};
-use crate::metadata::AttributeChange;
-
 use crate::ops::Filesystem;
+use crate::ops::directories::DirectoryEntry;
 use crate::ops::rename::RenameKind;
 
 /// The range of a flock, as the kernel gives it for an fcntl lock on a whole file.

@@ -6,20 +6,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use fuser::FileAttr;
 use znodefs::mount_request::Question;
+use znodefs_mount_core::kernel::{HandleNo, InodeNo, RequestId};
+use znodefs_mount_core::locks::table::{LockKey, Range};
+use znodefs_mount_core::znode::Shape;
 
-use crate::cache::listing::DirectoryEntry;
-use crate::kernel::{HandleNo, InodeNo, RequestId};
+use crate::kernel::AttributeChange;
 use crate::locks::queues::{LockRequest, Obstacle};
-use crate::locks::table::{LockKey, Range};
-use crate::metadata::AttributeChange;
 use crate::ops::cacheable::LookupOutcome;
-use crate::ops::directories::ListingValidity;
+use crate::ops::directories::{DirectoryEntry, ListingValidity};
 use crate::ops::estale::Request;
 use crate::ops::files::Opened;
 use crate::ops::lifetimes::Mutation;
 use crate::ops::lookup::LookupReply;
 use crate::ops::rename::RenameKind;
-use crate::tree::Shape;
 
 /// Adds an entry to a READDIR reply, and returns whether the reply is full.
 type AddEntry = Box<dyn Fn(&DirectoryEntry) -> bool + Send + Sync>;

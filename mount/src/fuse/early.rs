@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use fuser::Errno;
 use znodefs::client::Operations;
+use znodefs_mount_core::cache::ROOT;
+use znodefs_mount_core::view::calls::Outcome;
 
 use super::{Router, Served, session};
-use crate::cache::{Outcome, ROOT};
 use crate::ops::Filesystem;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);

@@ -17,15 +17,15 @@ use std::time::Duration;
 use fuser::Errno;
 use tokio::sync::Notify;
 use znodefs::client::Operations;
+use znodefs_mount_core::cache::ROOT;
+use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_THREAD, ThreadId};
 
 use super::call::{Answer, Call};
 use super::route::Router;
-use crate::cache::ROOT;
 use crate::caller::Caller;
 use crate::failure::Result;
 use crate::files::close_queue::{Close, QueuedClose, Ticket};
 use crate::kernel::mutex::Mutex;
-use crate::kernel::{HandleNo, InodeNo, NO_THREAD, ThreadId};
 use crate::ops::access::want;
 use crate::ops::files::close::hard;
 use crate::ops::lock_znode::failed_calls::{self, Effect};

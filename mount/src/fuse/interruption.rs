@@ -1,8 +1,10 @@
 //! Signals that interrupt a caller's wait for its FUSE reply. A trait, so that the simulator can
 //! supply its own.
 
+use znodefs_mount_core::kernel::ThreadId;
+
 use crate::caller::signals;
-use crate::kernel::{ThreadId, Waiting};
+use crate::kernel::Waiting;
 
 /// The signals of the threads that wait for a reply.
 pub trait Signals: Send + Sync {

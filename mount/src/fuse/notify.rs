@@ -12,9 +12,10 @@ use std::sync::Arc;
 use fuser::{INodeNo, Notifier};
 use tokio::task::spawn_blocking;
 use znodefs::program::memory;
+use znodefs_mount_core::kernel::{Forget, InodeNo, ReplayCommand};
 
 use crate::inotify::supervisor::ReplayHelper;
-use crate::kernel::{Forget, InodeNo, Kernel, ReplayCommand, ReplayError, Waiting};
+use crate::kernel::{Kernel, ReplayError, Waiting};
 
 #[derive(Clone)]
 pub(super) struct MountedKernel {

@@ -1,5 +1,5 @@
 //! Keeps the page cache consistent for sendfile(2) and splice(2). While a reader has a
-//! [lease](crate::cache::page_cache) on a file's value, FUSE replies that would give the kernel
+//! [lease](znodefs_mount_core::cache::page_cache) on a file's value, FUSE replies that would give the kernel
 //! another value or `i_size` are delayed.
 
 use std::sync::Arc;
@@ -8,15 +8,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use fuser::FileAttr;
 use znodefs::client::Operations;
+use znodefs_mount_core::cache::page_cache::{Lease, Pages};
+use znodefs_mount_core::files::open_file::{OpenMode, slice};
+use znodefs_mount_core::kernel::{Forget, HandleNo, InodeNo, NO_THREAD};
 
 use super::call::{Answer, Call};
 use crate::cache::PagedFile;
-use crate::cache::page_cache::{Lease, Pages};
 use crate::caller::Caller;
 use crate::failure::Result;
 use crate::files::FileHandle;
-use crate::files::open_file::{OpenMode, slice};
-use crate::kernel::{Forget, HandleNo, InodeNo, NO_THREAD};
 use crate::locks::queues::LockRequest;
 use crate::ops::cacheable::{LookupOutcome, Validity};
 use crate::ops::{Filesystem, files};

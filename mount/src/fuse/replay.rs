@@ -3,12 +3,14 @@
 use std::ffi::OsStr;
 use std::time::Duration;
 
-use fuser::{Errno, FileAttr, FileType};
+use fuser::{Errno, FileAttr};
+use znodefs::file_view::FileKind;
+use znodefs_mount_core::cache::Dentry;
+use znodefs_mount_core::kernel::{HandleNo, InodeNo};
+use znodefs_mount_core::replay::intents::Busy;
 
 use super::call::{Answer, Call, Space};
-use crate::cache::Dentry;
 use crate::inotify::entrances::OWN_MOUNT_FILES;
-use crate::kernel::{HandleNo, InodeNo};
 use crate::ops::Filesystem;
 use crate::ops::cacheable::{LookupOutcome, Validity};
 use crate::ops::files::Opened;
@@ -36,13 +38,13 @@ pub(super) fn answer(
         Call::GetAttributes(_) | Call::SetAttributes(..) => {
             attributes(fs, inode).map(|attributes| Answer::Attributes((attributes, Duration::ZERO)))
         }
-        Call::Mkdir(name, _) => create(fs, inode, name, FileType::Directory).map(found),
-        Call::Mknod(name, _) => create(fs, inode, name, FileType::RegularFile).map(found),
+        Call::Mkdir(name, _) => create(fs, inode, name, FileKind::Directory).map(found),
+        Call::Mknod(name, _) => create(fs, inode, name, FileKind::File).map(found),
         Call::Rename { name, new_parent, new_name, .. } => {
             rename(fs, (inode, name), (*new_parent, new_name)).map(|()| Answer::Done)
         }
-        Call::Symlink(name, _) => create(fs, inode, name, FileType::Symlink).map(found),
-        Call::Create { name, .. } => create(fs, inode, name, FileType::RegularFile)
+        Call::Symlink(name, _) => create(fs, inode, name, FileKind::Link).map(found),
+        Call::Create { name, .. } => create(fs, inode, name, FileKind::File)
             .map(|entry| Answer::Created((entry, OPENED, Duration::ZERO))),
         Call::Unlink(name) | Call::Rmdir(name) => remove(fs, inode, name).map(|()| Answer::Done),
         _ => return None,
@@ -60,7 +62,7 @@ pub(crate) fn create(
     fs: &Filesystem,
     parent: InodeNo,
     name: &OsStr,
-    kind: FileType,
+    kind: FileKind,
 ) -> Result<LookupReply, Errno> {
     let mut view = fs.cache.lock();
     let inode =
@@ -70,7 +72,10 @@ pub(crate) fn create(
 
 pub(crate) fn remove(fs: &Filesystem, parent: InodeNo, name: &OsStr) -> Result<(), Errno> {
     let mut view = fs.cache.lock();
-    fs.replayer.intents().remove(&mut view, Dentry::new(parent, &name.to_string_lossy()))
+    fs.replayer
+        .intents()
+        .remove(&mut view, Dentry::new(parent, &name.to_string_lossy()))
+        .map_err(|Busy| Errno::EBUSY)
 }
 
 pub(crate) fn rename(
@@ -81,11 +86,10 @@ pub(crate) fn rename(
     let name = name.to_string_lossy();
     let new_name = new_name.to_string_lossy();
     let mut view = fs.cache.lock();
-    fs.replayer.intents().rename(
-        &mut view,
-        Dentry::new(parent, &name),
-        Dentry::new(new_parent, &new_name),
-    )
+    fs.replayer
+        .intents()
+        .rename(&mut view, Dentry::new(parent, &name), Dentry::new(new_parent, &new_name))
+        .map_err(|Busy| Errno::EBUSY)
 }
 
 pub(crate) fn attributes(fs: &Filesystem, number: InodeNo) -> Result<FileAttr, Errno> {

@@ -10,12 +10,12 @@ use fuser::{
     ReplyWrite, ReplyXattr,
 };
 use znodefs::recipe::LockMode;
+use znodefs_mount_core::kernel::RequestId;
+use znodefs_mount_core::locks::table::Range;
+use znodefs_mount_core::naming::NAME_LENGTH_MAX;
 
 use super::call::{Answer, Space};
-use crate::kernel::RequestId;
 use crate::kernel::mutex::Mutex;
-use crate::locks::table::Range;
-use crate::naming::NAME_LENGTH_MAX;
 use crate::ops::cacheable::LookupOutcome;
 use crate::ops::directories::ListingValidity;
 use crate::ops::files::Opened;

@@ -8,6 +8,11 @@ use std::time::Duration;
 use fuser::Errno;
 use tokio::sync::futures::Notified;
 use znodefs::client::Operations;
+use znodefs_mount_core::cache::ROOT;
+use znodefs_mount_core::files::open_file::OpenMode;
+use znodefs_mount_core::kernel::{Forget, HandleNo, InodeNo, NO_THREAD, RequestId};
+use znodefs_mount_core::naming::has_suffix;
+use znodefs_mount_core::view::sweeps::Sweeper;
 
 use super::call::{Answer, Call, Space};
 use super::hard_mount::{CallOutcome, History, PendingCall, Waiters};
@@ -16,24 +21,17 @@ use super::reply::Reply;
 use super::status::{self, Status};
 use super::take_over::Gate;
 use super::{page_leases, replay};
-use crate::cache::ROOT;
-use crate::cache::view::sweeps::Sweeper;
 use crate::caller::interrupt::{self, Interrupts};
 use crate::caller::{Caller, warn_invisible};
 use crate::failure::{Failure, Result};
 use crate::files::close_queue::QueuedClose;
-use crate::files::open_file::OpenMode;
 use crate::inotify::supervisor::ReplayHelper;
-use crate::kernel::{Forget, HandleNo, InodeNo, NO_THREAD, RequestId};
-use crate::naming::has_suffix;
 use crate::ops::cacheable::{self, LookupOutcome, Validity};
 use crate::ops::estale::EstaleCheck;
-use crate::ops::files::close;
-use crate::ops::locking::pitfalls;
+use crate::ops::files::{self, close};
+use crate::ops::locking::{self, pitfalls};
 use crate::ops::rename::in_place::renew_ttl;
-use crate::ops::{
-    Filesystem, attributes, create, files, lifetimes, locking, lookup, remove, rename, xattr,
-};
+use crate::ops::{Filesystem, attributes, create, lifetimes, lookup, remove, rename, xattr};
 use crate::tree::CallProgress;
 use crate::tree::outage::Memory;
 

@@ -11,9 +11,9 @@ use znodefs::recipe::EventHub;
 use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
 use znodefs::wire::{MultiResult, Request, Response};
 use znodefs::{SessionId, Zxid};
+use znodefs_mount_core::events::echo::EchoFilter;
+use znodefs_mount_core::view::ViewInput;
 
-use crate::cache::view::ViewInput;
-use crate::events::echo::EchoFilter;
 use crate::kernel::mutex::Mutex;
 use crate::ops::{Filesystem, locking};
 use crate::tree::stale::Stale;

@@ -1,4 +1,4 @@
-//! Runs the [sweeps](crate::cache::view::sweeps). Each evicts unused entries from the server's
+//! Runs the [sweeps](znodefs_mount_core::view::sweeps). Each evicts unused entries from the server's
 //! watch filter, then from the cached replies, then from the kernel. In this order, all three keep
 //! what programs have used since the last sweep.
 
@@ -10,12 +10,12 @@ use futures_util::future::join_all;
 use tokio::task::yield_now;
 use znodefs::client::Operations;
 use znodefs::wire::filter::FOLLOWED_MAX;
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::limit::Limit;
 
-use crate::cache::Inode;
 use crate::inotify::replayer::DentryUse;
-use crate::kernel::InodeNo;
 use crate::ops::{Filesystem, lookup};
-use crate::options::limit::Limit;
 
 /// The minimum time between two sweeps, and the interval for polling whether FORGETs still arrive.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -9,6 +9,8 @@ use bytes::Bytes;
 use fuser::{Errno, FileAttr};
 use futures_util::future::{Either, select};
 use tokio::sync::oneshot;
+use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_THREAD};
+use znodefs_mount_core::locks::table::{OwnerId, Range};
 
 use super::{
     AttributeChange, Caller, DirectoryEntry, Filesystem, ListingValidity, LockKey, LockRequest,
@@ -18,9 +20,7 @@ use crate::fuse::call::{Answer, Call, Space};
 use crate::fuse::interruption::NoSignals;
 use crate::fuse::route::Router;
 use crate::kernel::mutex::Mutex;
-use crate::kernel::{HandleNo, InodeNo, NO_THREAD};
 use crate::locks::queues::Obstacle;
-use crate::locks::table::{OwnerId, Range};
 
 const ANONYMOUS: Caller = Caller { uid: 0, gid: 0, thread: NO_THREAD };
 

@@ -13,12 +13,13 @@ use futures_util::future::OptionFuture;
 use znodefs::ErrorCode::{NoAuth, NoNode};
 use znodefs::client::Operations;
 use znodefs::{Stat, Zxid, path};
+use znodefs_mount_core::events::announced::{AnnouncedKind, Child, KINDS_MAX};
+use znodefs_mount_core::limit::Limit;
+use znodefs_mount_core::view::KernelView;
+use znodefs_mount_core::view::replays::ReplayProgress;
 
 use super::replayer::Replayer;
-use crate::cache::{KernelView, ReplayProgress};
-use crate::events::announced::{AnnouncedKind, Child, KINDS_MAX};
 use crate::failure::{Result, Unless, require};
-use crate::options::limit::Limit;
 use crate::tree::NO_WATCH;
 
 /// The number of directories to list concurrently.

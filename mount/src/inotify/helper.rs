@@ -19,12 +19,12 @@ use nix::sys::signal::Signal;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mkdirat, mknodat, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, getppid, symlinkat, truncate, unlinkat};
+use znodefs_mount_core::kernel::{ReplayAction, ReplayCommand};
 
 use super::entrances::Entrances;
 use crate::caller::mounts::detach_unless_automounted;
 use crate::caller::own_descriptor_path;
 use crate::kernel::system::{Role, receive, send};
-use crate::kernel::{ReplayAction, ReplayCommand};
 use pool::Pool;
 
 pub(super) const ROLE: Role =

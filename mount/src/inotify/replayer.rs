@@ -11,23 +11,26 @@ use std::time::Duration;
 use tokio::sync::{OwnedRwLockWriteGuard, OwnedSemaphorePermit, RwLock, Semaphore};
 use znodefs::client::Operations;
 use znodefs::{ErrorCode, Zxid, path};
+use znodefs_mount_core::events::echo::ZnodeChangeKind;
+use znodefs_mount_core::events::remote_changes::{ChangeNo, PendingChange, Replay, ReplayBatch};
+use znodefs_mount_core::kernel::{InodeNo, ReplayAction, ReplayCommand};
+use znodefs_mount_core::limit::Limit;
+use znodefs_mount_core::naming;
+use znodefs_mount_core::replay::case::Case;
+use znodefs_mount_core::replay::intents::Intents;
+use znodefs_mount_core::replay::plan;
+use znodefs_mount_core::view::replays::ReplayProgress;
+use znodefs_mount_core::view::tasks::{Task, TaskCapacity};
+use znodefs_mount_core::znode::{Shape, Znode};
 
 use super::WORKERS;
-use super::case::Case;
-use super::intents::Intents;
-use super::plan;
+use crate::cache::Cache;
 use crate::cache::reader::Reader;
-use crate::cache::view::tasks::{Task, TaskCapacity};
-use crate::cache::{Cache, ReplayProgress};
-use crate::events::echo::ZnodeChangeKind;
-use crate::events::remote_changes::{ChangeNo, PendingChange, Replay, ReplayBatch};
 use crate::failure::{Attempt, Result, Unless};
+use crate::kernel::Kernel;
 use crate::kernel::mutex::{Mutex, MutexGuard};
-use crate::kernel::{InodeNo, Kernel, ReplayAction, ReplayCommand};
-use crate::naming;
-use crate::options::limit::Limit;
+use crate::tree::Tree;
 use crate::tree::barriers::{Barrier, Barriers};
-use crate::tree::{Shape, Tree, Znode};
 
 /// The maximum number of concurrent requests for one directory.
 const BATCH_MAX: Limit = Limit::new(32, 2);

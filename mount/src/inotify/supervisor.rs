@@ -11,13 +11,14 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use tokio::sync::oneshot;
+use znodefs_mount_core::kernel::{NO_THREAD, ReplayAction, ReplayCommand, ThreadId};
+use znodefs_mount_core::naming;
 
 use super::helper::{Order, OrderNo, ROLE, UNNUMBERED};
 use crate::caller::is_thread_of;
+use crate::kernel::ReplayError;
 use crate::kernel::mutex::{Mutex, order};
 use crate::kernel::system::{receive, send};
-use crate::kernel::{NO_THREAD, ReplayAction, ReplayCommand, ReplayError, ThreadId};
-use crate::naming;
 
 /// The time to wait before restarting the helper.
 const RESTART_PAUSE: Duration = Duration::from_millis(100);

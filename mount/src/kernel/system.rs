@@ -14,9 +14,9 @@ use rustix::process::PidfdFlags;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use znodefs::program::helper::Helper;
+use znodefs_mount_core::kernel::ThreadId;
 
 use super::{Timer, Waiting};
-use crate::kernel::ThreadId;
 
 pub struct SystemTimer {
     started: Instant,

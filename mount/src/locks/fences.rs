@@ -8,14 +8,14 @@ use std::sync::atomic::Ordering;
 use fuser::Errno;
 use znodefs::ErrorCode;
 use znodefs::client::{Error, Operations};
+use znodefs_mount_core::kernel::{InodeNo, ThreadId};
+use znodefs_mount_core::locks::holder::LockedFile;
+use znodefs_mount_core::locks::registry::{Fence, Lock, LockId, LockKind, Registry, ids};
 
-use super::holder::LockedFile;
-use super::registry::{Fence, Lock, LockId, LockKind, Registry, ids};
-use super::{Locks, Openings};
+use super::{Locks, Openings, holder};
 use crate::caller::descriptors::Scans;
 use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result};
-use crate::kernel::{InodeNo, ThreadId};
 use crate::tree::{Condition, Target};
 
 /// With up to this many fenced locks in the mount, a change's multi checks that all of them still
@@ -64,8 +64,9 @@ impl Locks {
             // Leave out the locks that the lineage alone rules out. A lock that has been taken again
             // after its loss is judged together with the later ones.
             let registry = registry.lock();
-            let matters =
-                |lock: &&Lock| !lock.holder.is_foreign(lock.is_lost(), processes, &lineage);
+            let matters = |lock: &&Lock| {
+                !holder::is_foreign(&lock.holder, lock.is_lost(), processes, &lineage)
+            };
             let mut locks = BTreeMap::new();
             for lock in selected.into_iter().filter_map(|id| registry.get(id)).filter(matters) {
                 let related = registry.retakes(lock).chain([lock]);
@@ -78,8 +79,9 @@ impl Locks {
             let inodes = locks.values().filter_map(|lock| Some(lock.holder.file()?.opening.inode));
             let openings = open_files(inodes, &openings, &locked);
             let scans = &mut Scans::default();
-            let mut find =
-                |lock: Lock| lock.holder.find(lock.since, processes, scans, &lineage, &openings);
+            let mut find = |lock: Lock| {
+                holder::find(&lock.holder, lock.since, processes, scans, &lineage, &openings)
+            };
             locks.into_iter().map(|(id, lock)| (id, find(lock))).collect()
         });
         let findings = findings.await;
@@ -99,7 +101,7 @@ impl Locks {
             let registry = registry.lock();
             let kept = kept.into_iter().filter_map(|id| registry.get(id));
             let is_lost = false;
-            ids(kept.filter(|lock| !lock.holder.is_foreign(is_lost, processes, &lineage)))
+            ids(kept.filter(|lock| !holder::is_foreign(&lock.holder, is_lost, processes, &lineage)))
         });
         let related = related.await;
 

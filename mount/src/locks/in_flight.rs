@@ -11,10 +11,10 @@
 use std::sync::{Arc, Weak};
 
 use fuser::Errno;
+use znodefs_mount_core::kernel::ThreadId;
+use znodefs_mount_core::locks::registry::LockId;
 
 use super::Locks;
-use super::registry::LockId;
-use crate::kernel::ThreadId;
 use crate::tree::{CallProgress, Condition};
 
 /// A change in progress. It holds the mutex until it ends.

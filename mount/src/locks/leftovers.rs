@@ -9,11 +9,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use znodefs::client::Operations;
 use znodefs::{Stat, Zxid, escape};
+use znodefs_mount_core::locks::registry::Lock;
+use znodefs_mount_core::znode::OwnZnode;
 
 use super::Locks;
-use super::registry::Lock;
 use crate::failure::Result;
-use crate::tree::own_znode::OwnZnode;
 
 const LISTED_MAX: usize = 64;
 

@@ -17,14 +17,14 @@ use znodefs::ErrorCode;
 use znodefs::client::{Error, Operations};
 use znodefs::recipe::lock::{Entering, FirstListing, QueuePosition, leave};
 use znodefs::recipe::{LockMode, LockQueue, LockTicket, place};
+use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_PROCESS, RawPid, RequestId, ThreadId};
+use znodefs_mount_core::locks::registry::{Lock, Registry};
+use znodefs_mount_core::locks::table::{LockKey, LockPlan, LockTable, Range, Unlocked};
 
-use super::registry::{Lock, Registry};
-use super::table::{LockKey, LockPlan, LockTable, Range, Unlocked};
 use crate::caller::Caller;
 use crate::caller::signals::interrupted;
 use crate::failure::{Failure, Result, require};
 use crate::kernel::mutex::{Mutex, MutexGuard, order};
-use crate::kernel::{HandleNo, InodeNo, NO_PROCESS, RawPid, RequestId, ThreadId};
 use crate::tree::Tree;
 use take_over::{DuringOutage, TakeOverState, Waiter};
 

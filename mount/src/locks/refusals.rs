@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use znodefs::escape;
+use znodefs_mount_core::kernel::{RawPid, ThreadId};
+use znodefs_mount_core::locks::holder::Holder;
+use znodefs_mount_core::locks::registry::{Fence, Lock, LockId, LockKind};
 
 use super::Locks;
-use super::holder::Holder;
-use super::registry::{Fence, Lock, LockId, LockKind};
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
-use crate::kernel::{RawPid, ThreadId};
 
 /// The refused processes, by lock and PID.
 pub(super) type Refusals = BTreeMap<(LockId, RawPid), Refusal>;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use znodefs_mount_core::locks::ephemerals::Ephemerals;
+use znodefs_mount_core::locks::registry::Registry;
+use znodefs_mount_core::znode::OwnZnode;
 
 use super::Locks;
-use super::ephemerals::Ephemerals;
 use super::leftovers::Leftovers;
 use crate::locks::queues::take_over::{SavedQueues, Waiter};
-use crate::locks::registry::Registry;
-use crate::tree::own_znode::OwnZnode;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedLocks {

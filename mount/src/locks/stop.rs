@@ -5,9 +5,9 @@ use fuser::Errno;
 use znodefs::client::Operations;
 use znodefs::mount_request::CHECK_OFFSET;
 use znodefs::program::handover::HANDOVER_DELAY;
+use znodefs_mount_core::locks::registry::LockId;
 
 use super::Locks;
-use super::registry::LockId;
 use crate::failure::{Result, require};
 use crate::tree::outage::POLL_PAUSE;
 

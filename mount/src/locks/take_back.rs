@@ -24,15 +24,15 @@ use std::sync::{Arc, Weak};
 use znodefs::client::Operations;
 use znodefs::recipe::lock_directory::HOLDER;
 use znodefs::{SessionId, Stat, Zxid, path};
+use znodefs_mount_core::naming::suffix::Suffix;
+use znodefs_mount_core::znode::OwnZnode;
 
 use super::Locks;
 use super::leftovers::Cause;
 use crate::failure::{Failure, Result};
-use crate::naming::suffix::Suffix;
 use crate::tree::CallProgress;
 use crate::tree::once::lost_reply::{LostReply, Verdict};
 use crate::tree::outage::POLL_PAUSE;
-use crate::tree::own_znode::OwnZnode;
 
 /// A lock that a call asks for.
 #[derive(Clone)]

@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use znodefs::client::Operations;
 use znodefs::{ErrorCode, SessionId};
+use znodefs_mount_core::kernel::ThreadId;
+use znodefs_mount_core::locks::holder::Holder;
+use znodefs_mount_core::locks::registry::{Fence, Lock, Registry};
+use znodefs_mount_core::process::ProcessId;
 
 use super::Locks;
-use super::holder::Holder;
-use super::registry::{Fence, Lock, Registry};
-use crate::caller::processes::{ProcessId, inspect};
+use crate::caller::processes::inspect;
 use crate::failure::{Result, Unless};
-use crate::kernel::ThreadId;
 
 /// Returns whether a process, given with its ancestors, works under an unfenced lock. The lock's
 /// creator and its descendants do. Once a creator such as `mkdir` has exited, so do its parent and

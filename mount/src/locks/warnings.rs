@@ -2,10 +2,10 @@
 //! appears once a minute for a path.
 
 use znodefs::path::is_within;
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::locks::registry::LockKind;
 
 use super::Locks;
-use super::registry::LockKind;
-use crate::kernel::InodeNo;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Topic {

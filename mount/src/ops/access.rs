@@ -8,16 +8,17 @@ use std::time::SystemTime;
 use fuser::{Errno, FileAttr, FileType, INodeNo};
 use znodefs::wire::role::{Role, rule};
 use znodefs::{Acl, Permissions};
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::files::open_file::OpenMode;
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::metadata::permission::ProvedIdentities;
+use znodefs_mount_core::metadata::{CONFINED, Metadata};
+use znodefs_mount_core::znode::{Shape, Znode};
 
-use crate::cache::Inode;
 use crate::caller::{Caller, Capability};
 use crate::failure::{Result, require};
-use crate::files::open_file::OpenMode;
-use crate::kernel::InodeNo;
-use crate::metadata::permission::ProvedIdentities;
-use crate::metadata::{AttributeChange, CONFINED, Metadata};
+use crate::kernel::AttributeChange;
 use crate::options::MountOptions;
-use crate::tree::{Shape, Znode};
 
 /// The permission bits for access checks.
 pub(crate) mod want {

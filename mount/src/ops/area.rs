@@ -9,20 +9,20 @@ mod taker;
 
 use fuser::Errno;
 use znodefs::metadata::is_lock_area;
+use znodefs::recipe::lock_directory::may_be_lock_directory;
 use znodefs::{Stat, path};
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::kernel::{InodeNo, ThreadId};
+use znodefs_mount_core::metadata::Metadata;
+use znodefs_mount_core::naming::HOLDER;
+use znodefs_mount_core::znode::Znode;
 
 use super::Filesystem;
-use crate::cache::Inode;
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
 use crate::caller::program::Program;
 use crate::failure::{Failure, Result};
-use crate::kernel::{InodeNo, ThreadId};
 use crate::locks::warnings::Topic;
-use crate::metadata::Metadata;
-use crate::naming::HOLDER;
-use crate::tree::Znode;
-use crate::tree::lock_directory::may_be_lock_directory;
 pub(super) use next_job::{left_behind, note_lookup};
 pub(super) use pid_file::{note_own_pid, note_removed, note_value, note_write};
 pub(super) use renames::{

@@ -4,6 +4,15 @@ use std::sync::Arc;
 
 use fuser::{Errno, FileAttr, FileType, TimeOrNow};
 use znodefs::{Acl, Permissions};
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::files::changes::Changes;
+use znodefs_mount_core::files::open_file::Commit;
+use znodefs_mount_core::files::policy::Trigger;
+use znodefs_mount_core::kernel::{HandleNo, InodeNo};
+use znodefs_mount_core::metadata::{Metadata, Times, nanoseconds, staying_closed};
+use znodefs_mount_core::view::aliases::Relayed;
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::{Content, Shape, Znode};
 
 use super::access::{privacy, want};
 use super::create::current_acl;
@@ -12,18 +21,11 @@ use super::files::{self, commit};
 use super::lifetimes::is_of_other_holder;
 use super::lookup::refresh::{in_place, refresh};
 use super::{Filesystem, area, lookup};
-use crate::cache::view::aliases::Relayed;
-use crate::cache::{Inode, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Result, require};
-use crate::files::FileHandle;
-use crate::files::PendingTimes;
-use crate::files::changes::Changes;
-use crate::files::open_file::Commit;
-use crate::files::policy::Trigger;
-use crate::kernel::{HandleNo, InodeNo};
-use crate::metadata::{AttributeChange, Metadata, Times, nanoseconds, staying_closed};
-use crate::tree::{Content, Shape, Znode};
+use crate::files::{FileHandle, PendingTimes};
+use crate::kernel::{AttributeChange, file_type};
+use crate::tree::Target;
 
 /// `SETATTR`. `handle` is the file handle of an ftruncate(2).
 pub(crate) async fn setattr(
@@ -168,8 +170,10 @@ async fn truncate(fs: &Filesystem, caller: Caller, meant: &Inode, size: u64) -> 
     fs.access.check(caller, &inode, want::WRITE).await?;
 
     let changes = Changes::truncation(usize::try_from(size).unwrap_or(usize::MAX));
-    let content =
-        fs.committer.send(number, &inode.target(), &Commit::Modify { changes, base: None }).await?;
+    let content = fs
+        .committer
+        .send(number, &Target::of(&inode), &Commit::Modify { changes, base: None })
+        .await?;
 
     fs.cache.lock().record(Outcome::Shown(number, &content));
     for mut state in fs.files.of(number).iter().map(|file| file.state()) {
@@ -201,7 +205,7 @@ async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
         return Box::pin(set_times(fs, caller, meant, change)).await;
     }
 
-    let target = inode.target();
+    let target = Target::of(&inode);
     let (content, same_acl) =
         tokio::join!(fs.tree.content_of(&target), Box::pin(acl_to_set_again(fs, &inode)));
     let Content { data, stat } = content?;
@@ -328,7 +332,7 @@ async fn commit_before_chmod(
 
 /// Returns the `S_IFMT` bits of a mode.
 fn type_bits(shape: Shape) -> u32 {
-    match shape.file_type() {
+    match file_type(shape) {
         FileType::Directory => libc::S_IFDIR,
         FileType::Symlink => libc::S_IFLNK,
         _ => libc::S_IFREG,
@@ -426,11 +430,15 @@ pub(super) async fn store(
             break;
         }
 
-        match fs.tree.fetch(&inode.path, None).await?.filter(|found| inode.target().is(&found.stat))
+        match fs
+            .tree
+            .fetch(&inode.path, None)
+            .await?
+            .filter(|found| Target::of(&inode).is(&found.stat))
         {
             Some(found) => known = found,
             None if was_set => break,
-            None => return Err(inode.target().missing()),
+            None => return Err(Target::of(&inode).missing()),
         }
         is_current = true;
     }
@@ -458,7 +466,7 @@ pub(super) async fn set_acl(
 ) -> Result<bool> {
     let acl = without_spent_mark(&acl, &inode.znode);
     let asked = fs.cache.moment();
-    let Some(stat) = fs.tree.update_acl(&inode.target(), &acl, aversion).await? else {
+    let Some(stat) = fs.tree.update_acl(&Target::of(&inode), &acl, aversion).await? else {
         return Ok(false);
     };
     fs.cache.lock().acl_set(asked, inode, acl, stat);

@@ -7,6 +7,11 @@ use std::ffi::OsStr;
 use std::time::{Duration, SystemTime};
 
 use fuser::{Errno, FileAttr};
+use znodefs_mount_core::cache::{Inode, Moment};
+use znodefs_mount_core::kernel::{Forget, HandleNo, InodeNo};
+use znodefs_mount_core::naming::has_suffix;
+use znodefs_mount_core::view::KernelView;
+use znodefs_mount_core::view::calls::Outcome;
 
 use super::directories::ListingValidity;
 use super::files::{self, Opened};
@@ -14,11 +19,8 @@ use super::lookup::{self, LookupReply, seen_by};
 use super::names::{has_fence, path_of};
 use super::{Filesystem, create};
 use crate::cache::recent::Act;
-use crate::cache::{Inode, KernelView, Moment, Outcome};
 use crate::caller::Caller;
 use crate::failure::Result;
-use crate::kernel::{Forget, HandleNo, InodeNo};
-use crate::naming::has_suffix;
 
 /// Practically unlimited: 34 years.
 const FOREVER: Duration = Duration::from_secs(1 << 30);

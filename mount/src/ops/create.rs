@@ -8,29 +8,29 @@ use fuser::Errno;
 use znodefs::metadata::{HOLDER_ELSEWHERE, as_lock_area, is_lock_area};
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, ErrorCode, SessionId, Stat, path};
+use znodefs_mount_core::cache::{Dentry, Inode};
+use znodefs_mount_core::files::open_file::{OpenFile, OpenMode};
+use znodefs_mount_core::kernel::{InodeNo, RawPid, ThreadId};
+use znodefs_mount_core::metadata::{Created, Expiry, Metadata};
+use znodefs_mount_core::naming::misspelling::{self, Misspelling};
+use znodefs_mount_core::naming::suffix::{Suffix, SuffixError};
+use znodefs_mount_core::naming::{self, FileName, NameError, flags};
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::{Content, Shape, Znode};
 
 use super::files::{self, Opened};
-use super::lifetimes::has_other_ttl;
-use super::lifetimes::suffix_within;
+use super::lifetimes::{has_other_ttl, suffix_within};
 use super::lock_znode::{self, NewZnode};
 use super::lookup::refresh::{NO_INODE, in_place, refresh};
 use super::lookup::{LookupReply, directory_to_change, entry, lookup};
 use super::{Filesystem, area};
 use crate::cache::recent::Act;
-use crate::cache::{Dentry, Inode, Outcome};
 use crate::caller::Caller;
 use crate::caller::program::Program;
 use crate::failure::{Failure, Result, Unless, require};
-use crate::files::open_file::{OpenFile, OpenMode};
-use crate::kernel::{InodeNo, RawPid, ThreadId};
 use crate::locks::take_back::{Claim, Origin};
 use crate::locks::warnings::Topic;
-use crate::metadata::Expiry;
-use crate::metadata::{Created, Metadata};
-use crate::naming::misspelling::{self, Misspelling};
-use crate::naming::suffix::{Suffix, SuffixError};
-use crate::naming::{self, FileName, NameError, flags};
-use crate::tree::{Content, Shape, Target, Znode};
+use crate::tree::Target;
 
 /// A file, directory or symbolic link that a program asks to create.
 struct NewFile<'a> {
@@ -69,7 +69,7 @@ impl NewFile<'_> {
             FileName::Status => return Err(Errno::EEXIST.into()),
         };
         require(znode_name != naming::HOLDER, Errno::EPERM)?;
-        let parent = directory.target();
+        let parent = Target::of(&directory);
         Ok(NewFile {
             directory,
             requested,
@@ -360,7 +360,7 @@ async fn create_in_place(
         // The directory's ACL has changed. Decide again with the current one.
         let present = Box::pin(refresh(fs, &new.directory)).await?;
         new.apply_lock_area(caller, &present.znode).await;
-        new.parent = present.target();
+        new.parent = Target::of(&present);
         new.directory = present;
     }
     create_znode(fs, caller, new).await
@@ -611,7 +611,7 @@ async fn create_data_file(
         if fs.tree.has_data(&directory.path, &mut znode).await? {
             require(!exclusive, Errno::EEXIST)?;
         } else {
-            let target = directory.target();
+            let target = Target::of(&directory);
             let set = fs.tree.update_data(&target, Some(Bytes::new()), znode.stat.version, None);
             let Some(Content { stat, .. }) = set.await? else { continue };
             znode = Znode { stat, null_data: Some(false), ..znode };

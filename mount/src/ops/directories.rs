@@ -7,18 +7,22 @@ use std::sync::Arc;
 use fuser::{Errno, FileType};
 use serde::{Deserialize, Serialize};
 use znodefs::{ErrorCode, path};
+use znodefs_mount_core::cache::listing::{DirectoryListing, EntryKind, Item};
+use znodefs_mount_core::cache::{Dentry, Inode, Moment};
+use znodefs_mount_core::events::announced::KINDS_MAX;
+use znodefs_mount_core::kernel::{HandleNo, InodeNo};
+use znodefs_mount_core::stale::last_known::Read;
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::Shape;
 
-use crate::cache::listing::{DirectoryEntry, DirectoryListing, EntryKind, Item};
+use crate::cache::Cache;
 use crate::cache::prefetch::Prefetcher;
 use crate::cache::reader::{Reader, Reading};
-use crate::cache::{Cache, Dentry, Inode, Moment, Outcome};
-use crate::events::announced::KINDS_MAX;
 use crate::failure::{Result, Unless};
 use crate::files::handles::Handles;
+use crate::kernel::file_type;
 use crate::kernel::mutex::Mutex;
-use crate::kernel::{HandleNo, InodeNo};
-use crate::tree::stale::Read;
-use crate::tree::{Shape, Tree};
+use crate::tree::Tree;
 
 /// How the kernel may cache the listing of a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,7 +173,7 @@ impl Listings {
             }
             has_added |= matches!(listing.items[index].kind, EntryKind::Known(..));
             if let Item { kind: EntryKind::Known(shape, number), name, .. } = &listing.items[index]
-                && add(&DirectoryEntry::new(*number, index + 2, shape.file_type(), name))
+                && add(&DirectoryEntry::new(*number, index + 2, file_type(*shape), name))
             {
                 return Ok(None);
             }
@@ -259,5 +263,21 @@ impl Listings {
             // The kernel may have cached this handle's outdated listing after a newer one.
             self.cache.lock().record(Outcome::Listed(closed.inode, None));
         }
+    }
+}
+
+/// A directory entry for the kernel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DirectoryEntry {
+    pub inode: InodeNo,
+    /// The offset of the next entry.
+    pub next_offset: u64,
+    pub kind: FileType,
+    pub name: String,
+}
+
+impl DirectoryEntry {
+    pub(crate) fn new(inode: InodeNo, index: usize, kind: FileType, name: &str) -> DirectoryEntry {
+        DirectoryEntry { inode, next_offset: index as u64 + 1, kind, name: name.to_string() }
     }
 }

@@ -11,6 +11,16 @@ use bytes::Bytes;
 use fuser::Errno;
 use znodefs::client::{Error, Operations};
 use znodefs::{ErrorCode, Zxid};
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::files::open_file::{
+    CommitExtent, OpenFile, OpenMode, ReadStep, TooLarge, Value,
+};
+use znodefs_mount_core::files::policy::Trigger;
+use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_THREAD, RawPid, ThreadId};
+use znodefs_mount_core::process::Opening;
+use znodefs_mount_core::stale::last_known::Read;
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::{Content, Znode};
 
 use super::access::want;
 use super::lifetimes::is_of_other_holder;
@@ -18,20 +28,13 @@ use super::lookup::refresh::refresh;
 use super::lookup::{request_content, update_inode};
 use super::{Filesystem, area};
 use crate::cache::recent::Act;
-use crate::cache::{Inode, Outcome};
 use crate::caller::Caller;
 use crate::caller::mounts::has_bind_mount;
-use crate::caller::processes::Opening;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::FileHandle;
 use crate::files::commit::{ChangeEffect, CommitContext, EXPIRIES_MAX};
-use crate::files::open_file::{CommitExtent, OpenFile, OpenMode, ReadStep, TooLarge, Value};
-use crate::files::policy::Trigger;
-use crate::kernel::{HandleNo, InodeNo, NO_THREAD, RawPid, ThreadId};
 use crate::locks::warnings::Topic;
 use crate::tree::catch_up;
-use crate::tree::stale::Read;
-use crate::tree::{Content, Znode};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Opened {

@@ -6,20 +6,21 @@ use std::time::Duration;
 
 use fuser::Errno;
 use znodefs::Stat;
+use znodefs::recipe::lock_directory::may_be_lock_directory;
+use znodefs_mount_core::cache::{Dentry, Inode};
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::metadata::{Expiry, Metadata};
+use znodefs_mount_core::naming;
+use znodefs_mount_core::naming::suffix::Suffix;
+use znodefs_mount_core::process::Opening;
+use znodefs_mount_core::znode::{Shape, Znode};
 
 use super::lock_znode::given_back;
 use super::names::{fences_at, has_fence, path_of};
 use super::{Filesystem, area};
-use crate::cache::{Dentry, Inode};
 use crate::caller::Caller;
-use crate::caller::processes::{Opening, RemovalCall, inspect};
+use crate::caller::processes::{RemovalCall, inspect};
 use crate::failure::{Failure, Result};
-use crate::kernel::InodeNo;
-use crate::metadata::{Expiry, Metadata};
-use crate::naming::suffix::Suffix;
-use crate::naming::{self};
-use crate::tree::lock_directory::may_be_lock_directory;
-use crate::tree::{Shape, Znode};
 
 /// What a change does to a name in a directory.
 #[derive(Clone, Copy)]

@@ -7,23 +7,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::Errno;
+use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use znodefs::Stat;
 use znodefs::client::Operations;
+use znodefs_mount_core::kernel::{HandleNo, RawPid, ThreadId};
+use znodefs_mount_core::locks::ephemerals::Ephemeral;
+use znodefs_mount_core::locks::holder::Holder;
+use znodefs_mount_core::locks::registry::{Lock, LockId, LockKind, LockZnode, Registry};
+use znodefs_mount_core::naming::suffix::Suffix;
+use znodefs_mount_core::process::ProcessId;
 
 use super::Filesystem;
 use crate::caller::Caller;
-use crate::caller::processes::{ProcessId, Processes, inspect};
+use crate::caller::processes::{Processes, inspect};
 use crate::failure::{Failure, Result};
 use crate::files::commit::Committer;
-use crate::kernel::{HandleNo, RawPid, ThreadId, Waiting};
-use crate::locks::Locks;
-use crate::locks::ephemerals::Ephemeral;
-use crate::locks::holder::Holder;
+use crate::kernel::Waiting;
 use crate::locks::queues::UNKNOWN_HOLDER;
-use crate::locks::registry::Registry;
-use crate::locks::registry::{Lock, LockId, LockKind, LockZnode};
-use crate::naming::suffix::Suffix;
+use crate::locks::{Locks, holder};
 
 /// A znode that was just created.
 pub(super) struct NewZnode {
@@ -194,7 +196,8 @@ async fn forget_lost(fs: &Filesystem, thread: ThreadId, new: NewZnode) {
 
 /// Spawns a task that deletes a lock's znode once `ended` reports the exit of its process.
 pub(super) fn end_with(fs: &Filesystem, id: LockId, ended: Waiting<()>) {
-    let mut dropped = fs.locks.registry().ended(id);
+    let (guard, mut dropped) = oneshot::channel::<()>();
+    fs.locks.registry().keep_while_bound(id, guard);
     let locks = fs.locks.clone();
     let committer = fs.committer.clone();
     tokio::spawn(async move {
@@ -246,7 +249,8 @@ async fn expire(locks: &Arc<Locks>, committer: &Committer, id: LockId) -> Option
     let process_of = |lock: &Lock| lock.znode()?.process;
     let (holder, exited) =
         locks.registry().get(id).map(|lock| (lock.holder.clone(), process_of(lock)))?;
-    let goes_on = inspect(&locks.processes, move |processes| holder.runs(processes)).await;
+    let goes_on =
+        inspect(&locks.processes, move |processes| holder::runs(&holder, processes)).await;
     // A daemon may have written its own PID into the lock meanwhile.
     let lock = locks.registry().get(id).filter(|lock| process_of(lock) == exited)?.clone();
     let znode = lock.own_znode()?;

@@ -9,6 +9,12 @@ use std::sync::Arc;
 
 use fuser::Errno;
 use znodefs::recipe::LockMode;
+use znodefs_mount_core::files::policy::Trigger;
+use znodefs_mount_core::kernel::{HandleNo, NO_PROCESS, RawPid, RequestId, ThreadId};
+use znodefs_mount_core::locks::holder::Holder;
+use znodefs_mount_core::locks::registry::{Fence, Lock, LockKind};
+use znodefs_mount_core::locks::table::{LockKey, Range};
+use znodefs_mount_core::process::ProcessId;
 
 use super::Filesystem;
 use super::files::close::hard;
@@ -16,16 +22,11 @@ use super::files::commit;
 use super::names::fence_of;
 use super::rename::in_place::note_locked;
 use crate::caller::Caller;
-use crate::caller::processes::{ProcessId, inspect};
+use crate::caller::processes::inspect;
 use crate::failure::{Result, require};
-use crate::files::policy::Trigger;
 use crate::files::{FileHandle, LockMark};
-use crate::kernel::{HandleNo, NO_PROCESS, RawPid, RequestId, ThreadId};
-use crate::locks::holder::Holder;
 use crate::locks::queues::take_over::Waiter;
 use crate::locks::queues::{LockRequest, Obstacle};
-use crate::locks::registry::{Fence, Lock, LockKind};
-use crate::locks::table::{LockKey, Range};
 
 /// `SETLK`. `id` is that of the kernel's request.
 pub(crate) async fn lock(

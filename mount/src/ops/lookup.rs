@@ -10,22 +10,26 @@ use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileType};
 use znodefs::client::Operations;
 use znodefs::{SessionId, path};
+use znodefs_mount_core::cache::{Dentry, Inode};
+use znodefs_mount_core::events::announced::Announced;
+use znodefs_mount_core::kernel::{HandleNo, InodeNo};
+use znodefs_mount_core::metadata::{Metadata, natural_time};
+use znodefs_mount_core::naming::{self, FileName};
+use znodefs_mount_core::stale::last_known::Read;
+use znodefs_mount_core::view::KernelView;
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::{Content, Shape, Znode};
 
 use super::access::{Ownership, want};
 use super::lifetimes::find_lock_placeholder;
 use super::lock_znode::given_back;
 pub use super::names::LookupReply;
 use super::{Filesystem, area};
-use crate::cache::{Dentry, Inode, KernelView, Outcome};
 use crate::caller::Caller;
-use crate::events::announced::Announced;
 use crate::failure::{Failure, Result, require};
-use crate::kernel::{HandleNo, InodeNo};
-use crate::metadata::{Metadata, natural_time};
-use crate::naming::{self, FileName};
+use crate::kernel::file_type;
+use crate::tree::Tree;
 use crate::tree::outage::Memory;
-use crate::tree::stale::Read;
-use crate::tree::{Content, Shape, Tree, Znode};
 
 /// `LOOKUP`. If no server answers soon, the reply may come from the last known state.
 pub(crate) async fn lookup(
@@ -237,7 +241,7 @@ pub(crate) fn entry(fs: &Filesystem, view: &mut KernelView, inode: &Inode) -> Lo
     if let Some(times) = fs.files.of(inode.number).iter().find_map(|file| file.times()) {
         metadata.times = Some(times.of_version(stat.version));
     }
-    let kind = inode.shape.file_type();
+    let kind = file_type(inode.shape);
     let Ownership { uid, gid, permissions } = fs.access.shown(inode.shape, &metadata, acl);
     let perm = match kind {
         FileType::Symlink => 0o777,

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use fuser::FileAttr;
 use znodefs::path;
+use znodefs_mount_core::cache::Moment;
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::locks::registry::{Fence, LockId, ids};
+use znodefs_mount_core::locks::table::LockKey;
+use znodefs_mount_core::naming::{self, FileName};
 
 use super::Filesystem;
-use crate::cache::Moment;
 use crate::caller::Caller;
-use crate::kernel::InodeNo;
-use crate::locks::registry::{Fence, LockId, ids};
-use crate::locks::table::LockKey;
-use crate::naming::{self, FileName};
 
 /// The reply to a lookup. Each one raises the inode's lookup count by one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

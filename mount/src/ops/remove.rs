@@ -8,23 +8,25 @@ use fuser::Errno;
 use znodefs::client::Operations;
 use znodefs::recipe::lock_directory::{is_lock_directory, may_be_lock_directory};
 use znodefs::{ErrorCode, Stat, path};
+use znodefs_mount_core::cache::{Dentry, Inode};
+use znodefs_mount_core::files::policy::Trigger;
+use znodefs_mount_core::kernel::{InodeNo, ThreadId};
+use znodefs_mount_core::locks::registry::Lock;
+use znodefs_mount_core::naming::suffix::Suffix;
+use znodefs_mount_core::naming::{self, FileName};
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::Shape;
 
 use super::lifetimes::{holds, is_of_other_holder};
 use super::lookup::refresh::{NO_INODE, refresh};
 use super::lookup::{directory_to_change, settled_znode};
 use super::{Filesystem, area};
-use crate::cache::{Dentry, Inode, Outcome};
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::commit::CommitContext;
-use crate::files::policy::Trigger;
-use crate::kernel::{InodeNo, ThreadId};
 use crate::locks::Remover;
-use crate::locks::registry::Lock;
-use crate::naming::suffix::Suffix;
-use crate::naming::{self, FileName};
-use crate::tree::{Shape, Target, Tree};
+use crate::tree::{Target, Tree};
 
 /// Deletes a file's znode, or sets the data of a directory to null for `@data`.
 pub(crate) async fn unlink(
@@ -33,7 +35,7 @@ pub(crate) async fn unlink(
     (parent, name): (InodeNo, &OsStr),
 ) -> Result<()> {
     let directory = directory_to_change(fs, caller, parent).await?;
-    let parsed = naming::parse(name, directory.is_root()).map_err(Errno::from)?;
+    let parsed = naming::parse(name, directory.is_root())?;
     require(!matches!(parsed, FileName::AsDirectory(_) | FileName::Status), Errno::EISDIR)?;
     let removal = Removal::check(fs, caller, &directory, name, parsed).await?;
     let dentry = Dentry::new(parent, &removal.name);
@@ -91,7 +93,7 @@ pub(crate) async fn rmdir(
     (parent, name): (InodeNo, &OsStr),
 ) -> Result<()> {
     let directory = directory_to_change(fs, caller, parent).await?;
-    let parsed = naming::parse(name, directory.is_root()).map_err(Errno::from)?;
+    let parsed = naming::parse(name, directory.is_root())?;
     require(parsed != FileName::Data, Errno::ENOTDIR)?;
     require(parsed != FileName::Status, Errno::EPERM)?;
     let removal = Removal::check(fs, caller, &directory, name, parsed).await?;
@@ -247,7 +249,7 @@ impl Removal {
         // The cached stat may be that of an earlier znode at the same path.
         let known = held.as_ref().map(|held| held.znode.stat).unwrap_or_default();
         let parent = directory.number;
-        let directory = directory.target();
+        let directory = Target::of(&directory);
         let mut removal =
             Removal { name, path, directory, parent, held, is_ended_lock: false, suffix, caller };
 

@@ -25,18 +25,19 @@ use std::ffi::OsStr;
 
 use fuser::Errno;
 use znodefs::{ErrorCode, Zxid, path};
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::files::policy::Trigger;
+use znodefs_mount_core::kernel::{InodeNo, NO_THREAD};
+use znodefs_mount_core::naming;
+use znodefs_mount_core::view::calls::Outcome;
 
 use super::Filesystem;
 use super::lookup::directory_to_change;
 use super::lookup::refresh::refresh_all;
 use super::remove::save_content;
-use crate::cache::{Inode, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Attempt, Failure, Result};
 use crate::files::commit::CommitContext;
-use crate::files::policy::Trigger;
-use crate::kernel::{InodeNo, NO_THREAD};
-use crate::naming;
 use crate::tree::catch_up::has_caught_up;
 use check::{CacheUse, CheckedNames};
 use name::Name;

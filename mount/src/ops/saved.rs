@@ -3,19 +3,19 @@
 use fuser::Errno;
 use serde::{Deserialize, Serialize};
 use znodefs::Zxid;
+use znodefs_mount_core::cache::file_times::ShownTimes;
+use znodefs_mount_core::kernel::{HandleNo, ThreadId};
+use znodefs_mount_core::locks::holder::Holder;
+use znodefs_mount_core::locks::registry::LockKind;
+use znodefs_mount_core::view::saved::SavedView;
 
 use super::directories::OpenDirectory;
 use super::estale::retries::EstaleRetries;
 use super::{Filesystem, lock_znode, locking};
-use crate::cache::file_times::ShownTimes;
 use crate::cache::recent::Recent;
-use crate::cache::view::saved::SavedView;
 use crate::files::handles::SavedHandles;
 use crate::files::saved::SavedFiles;
-use crate::kernel::{HandleNo, ThreadId};
-use crate::locks::holder::Holder;
 use crate::locks::queues::take_over::Waiter;
-use crate::locks::registry::LockKind;
 use crate::locks::saved::{LockWork, SavedLocks};
 use crate::tree::SavedTree;
 

@@ -25,11 +25,11 @@ use fuser::{Errno, FileAttr, FileType, TimeOrNow};
 use futures_util::FutureExt;
 use znodefs::client::Error;
 use znodefs::{Acl, CreateMode, OpCode, SessionId};
+use znodefs_mount_core::kernel::{HandleNo, InodeNo, ThreadId};
 
 use crate::fuse::call::{Answer, Call};
 use crate::harness::*;
 use crate::kernel::paused::PausedTimer;
-use crate::kernel::{HandleNo, InodeNo, ThreadId};
 use crate::options::MountOptions;
 use crate::tree::in_memory::{OURS, TestTree};
 

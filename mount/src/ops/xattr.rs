@@ -5,16 +5,16 @@ use std::ffi::OsStr;
 
 use fuser::Errno;
 use znodefs::{Acl, Stat};
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::metadata::permission::is_masked;
+use znodefs_mount_core::metadata::{Metadata, XATTRS_LENGTH_MAX};
 
 use super::attributes::{set_acl, store};
 use super::lookup::refresh::refresh;
 use super::{Filesystem, area, lookup};
-use crate::cache::Inode;
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, require};
-use crate::kernel::InodeNo;
-use crate::metadata::permission::is_masked;
-use crate::metadata::{Metadata, XATTRS_LENGTH_MAX};
 
 /// The explanation for the log if the servers reject a well-formed ACL.
 const UNKNOWN_TO_SERVERS: &str = "rejected by the servers: unknown scheme, invalid ID (digest \

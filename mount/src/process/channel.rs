@@ -19,10 +19,11 @@ use nix::sys::socket::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
+use znodefs_mount_core::kernel::{NO_PROCESS, RawPid};
+use znodefs_mount_core::state::{decode, encode};
 
 use crate::caller::namespaces::abstract_sockets;
-use crate::kernel::state::{decode, encode};
-use crate::kernel::{NO_PROCESS, RawPid, system};
+use crate::kernel::system;
 use crate::process::kernel_mount::receive_descriptor;
 
 /// Returns the start of the socket's name for the file system with this device number.

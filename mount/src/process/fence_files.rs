@@ -9,8 +9,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use znodefs_mount_core::locks::registry::{FenceStore, Lock, LockId, StoredLock};
+
 use crate::locks::Locks;
-use crate::locks::registry::{FenceStore, Lock, LockId, StoredLock};
 
 /// The fences of a mountpoint, with a copy in each of the user's [`directories`].
 pub(super) struct FenceFiles(Vec<FenceDirectory>);
@@ -161,7 +162,7 @@ mod tests {
     mod samples;
 
     use super::*;
-    use crate::locks::registry::Registry;
+    use znodefs_mount_core::locks::registry::Registry;
 
     #[test]
     fn a_fence_of_format_1_is_read_and_written_byte_for_byte() {

@@ -34,7 +34,7 @@ use crate::fuse::session::EventPosition;
 use crate::fuse::take_over::SavedMount;
 
 /// The version of the messages. Raising it makes users restart their mounts, so change the state as
-/// [`crate::kernel::state`] says instead.
+/// [`znodefs_mount_core::state`] says instead.
 const VERSION: u32 = 2;
 
 /// What a successor checks before it pauses the mount.

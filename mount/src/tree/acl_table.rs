@@ -17,11 +17,11 @@ use znodefs::ErrorCode::{InvalidAcl, NodeExists, NotReadOnly, ThrottledOp};
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, Permissions, SessionId};
+use znodefs_mount_core::metadata::Metadata;
+use znodefs_mount_core::naming::MARKER_PREFIX;
 
 use super::{PendingReply, Tree};
 use crate::kernel::mutex::Mutex;
-use crate::metadata::Metadata;
-use crate::naming::MARKER_PREFIX;
 
 /// The maximum number of ACLs that one session pins, each with an empty znode.
 const PINS_MAX: usize = 256;

@@ -15,14 +15,15 @@ use znodefs::client::{Error, Operations};
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{Request, Response};
 use znodefs::{Acl, CreateMode, SessionId, Stat, Zxid, path};
+use znodefs_mount_core::naming::COUNTER_LENGTH;
+use znodefs_mount_core::rename::{MovedZnode, NewStats, RenameOperation, new_stats};
+use znodefs_mount_core::znode::Content;
 
 use super::binding::Assumptions;
 use super::catch_up::has_caught_up;
 use super::once::Applied;
-use super::rename::{MovedZnode, NewStats, RenameOperation, new_stats};
-use super::{Content, NO_WATCH, Target, Tree};
+use super::{NO_WATCH, Target, Tree};
 use crate::failure::{Attempt, Failure, Result, Unless, require};
-use crate::naming::COUNTER_LENGTH;
 
 pub(super) fn unknown_outcome(path: &str) -> Failure {
     Failure::explained(Errno::ETIMEDOUT, path, "reply lost: the change may have been made")

@@ -12,10 +12,11 @@ use znodefs::wire::filter::{
 };
 use znodefs::wire::{MultiResult, Request, Response, WatcherType};
 use znodefs::{Stat, Zxid, path};
+use znodefs_mount_core::limit::Limit;
+use znodefs_mount_core::znode::Znode;
 
-use super::{NO_WATCH, PendingReply, Tree, Znode};
+use super::{NO_WATCH, PendingReply, Tree};
 use crate::failure::Result;
-use crate::options::limit::Limit;
 
 /// The size of the paths in one request, in bytes.
 const PATHS_LENGTH_MAX: Limit = Limit::new(64 << 10, 8);

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
-use znodefs::client::Error;
-use znodefs::client::{Reply, SessionState};
+use znodefs::client::{Error, Reply, SessionState};
 use znodefs::recipe::EventHub;
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{Decoder, Encode, Request, Response, condition};
@@ -20,9 +19,9 @@ use znodefs_core::request_processor::{
 use znodefs_core::tree::read_request::{Reader, answer};
 use znodefs_core::tree::{DataTree, put_reply};
 use znodefs_core::txn::{Identity, Txn};
+use znodefs_mount_core::naming::MARKER_PREFIX;
 
 use super::{PendingReply, Service};
-use crate::naming::MARKER_PREFIX;
 
 /// The session of the mount under test.
 pub(crate) const OURS: SessionId = SessionId(0x11);

@@ -5,26 +5,19 @@ use std::slice::from_ref;
 
 use znodefs::ErrorCode::{BadVersion, NoAuth, NoNode, NodeExists, NotEmpty};
 use znodefs::client::Operations;
-pub(crate) use znodefs::recipe::lock_directory::may_be_lock_directory;
-use znodefs::recipe::lock_directory::{HOLDER, VERSION, is_lock_directory};
+use znodefs::recipe::lock_directory::{HOLDER, VERSION, is_lock_directory, may_be_lock_directory};
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, Stat, Zxid, path};
+use znodefs_mount_core::metadata::Metadata;
+use znodefs_mount_core::znode::Znode;
 
 use super::change::is_unknown_outcome;
-use super::{NO_WATCH, Target, Tree, Znode};
+use super::{NO_WATCH, Target, Tree};
 use crate::failure::{Result, Unless};
-use crate::metadata::Metadata;
 
 /// The maximum number of children among which `rmdir` looks for abandoned lock directories.
 const ABANDONED_MAX: i32 = 1024;
-
-impl Znode {
-    /// Returns whether the znode is a lock directory whose holder is gone. Programs do not see it.
-    pub(crate) fn is_abandoned(&self) -> bool {
-        znodefs::file_view::is_abandoned(&self.stat, &self.acl)
-    }
-}
 
 impl Tree {
     pub(crate) async fn is_lock_directory(&self, path: &str, znode: &Znode) -> Result<bool> {

@@ -20,11 +20,11 @@ use serde::{Deserialize, Serialize};
 use znodefs::ErrorCode::{
     BadVersion, InvalidAcl, NoAuth, NoNode, NodeExists, NotReadOnly, ThrottledOp,
 };
-use znodefs::client::Reply;
-use znodefs::client::{Error, Operations, multi_records};
+use znodefs::client::{Error, Operations, Reply, multi_records};
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{Request, Response, WatchedEvent};
 use znodefs::{Acl, CreateMode, Permissions, SessionId, Stat, Zxid};
+use znodefs_mount_core::naming::MARKER_PREFIX;
 
 use super::binding::Assumptions;
 use super::catch_up::set_caught_up;
@@ -32,7 +32,6 @@ use super::change::{next_version, unknown_outcome};
 use super::{CallProgress, NO_WATCH, Target, Tree};
 use crate::failure::{Failure, Result, Unless};
 use crate::kernel::mutex::Mutex;
-use crate::naming::MARKER_PREFIX;
 
 /// The host's name. It is the first line of each marker's data, from which `znoded history` learns
 /// who has made a change.

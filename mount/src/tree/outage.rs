@@ -10,11 +10,11 @@ use fuser::Errno;
 use znodefs::client::{Error, Reply};
 use znodefs::wire::response::MultiResult;
 use znodefs::wire::{Request, Response};
+use znodefs_mount_core::naming::MARKER_PREFIX;
 
 use super::{CallProgress, PendingReply, Tree};
 use crate::failure::Result;
 use crate::kernel::mutex::Mutex;
-use crate::naming::MARKER_PREFIX;
 
 /// How long to wait for a server before falling back to cached attributes. Most reconnections are
 /// faster.

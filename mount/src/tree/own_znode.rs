@@ -4,33 +4,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::Errno;
-use serde::{Deserialize, Serialize};
 use znodefs::ErrorCode::{BadVersion, NoAuth, NoNode, NotEmpty};
 use znodefs::client::{Error, Operations};
+use znodefs::recipe::lock_directory::may_be_lock_directory;
 use znodefs::wire::Request;
-use znodefs::{SessionId, Stat, Zxid, path};
+use znodefs::{Zxid, path};
+use znodefs_mount_core::znode::OwnZnode;
 
-use super::lock_directory::may_be_lock_directory;
 use super::{NO_WATCH, Target, Tree};
 use crate::failure::{Failure, Result, Unless};
 
 /// The time between attempts during an outage.
 const PAUSE: Duration = Duration::from_millis(100);
-
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct OwnZnode {
-    pub path: String,
-    pub session: Option<SessionId>,
-    /// Distinguishes the znode from later ones at its path. `None` after a rename whose reply was
-    /// lost.
-    pub czxid: Option<Zxid>,
-}
-
-impl OwnZnode {
-    pub(crate) fn is(&self, found: &Stat) -> bool {
-        self.czxid.map_or(self.session == Some(found.ephemeral_owner), |own| own == found.czxid)
-    }
-}
 
 impl Tree {
     /// Records that the watch event for a deletion may have been missed, as while disconnected.

@@ -5,9 +5,10 @@ use fuser::Errno;
 use znodefs::ErrorCode::{NoAuth, NoNode};
 use znodefs::client::{Error, Operations};
 use znodefs::{Acl, Stat, path};
+use znodefs_mount_core::rename::{LENGTH_MAX, MovedZnode, ZNODES_MAX};
+use znodefs_mount_core::znode::{Content, Znode};
 
-use super::rename::{LENGTH_MAX, MovedZnode, ZNODES_MAX};
-use super::{Content, NO_WATCH, Target, Tree, Znode};
+use super::{NO_WATCH, Target, Tree};
 use crate::failure::{Result, Unless, require};
 
 impl Tree {

@@ -2,9 +2,6 @@
 //! a read-only server. All other requests wait or fail as in any outage. [`last_known`] decides
 //! what may be answered; this module connects it with the session.
 
-mod downloads;
-mod last_known;
-
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::{Arc, Weak};
@@ -16,15 +13,14 @@ use znodefs::client::{Delivery, Error, Reply, SessionState};
 use znodefs::recipe::lock_directory::is_lock_directory;
 use znodefs::wire::{Request, Response};
 use znodefs::{ErrorCode, OpCode};
+use znodefs_mount_core::limit::Limit;
+use znodefs_mount_core::metadata::permission::ProvedIdentities;
+use znodefs_mount_core::stale::downloads::Downloads;
+use znodefs_mount_core::stale::last_known::{self, LastKnown, Read};
 
 use super::{PendingReply, Service, Tree};
 use crate::kernel::Timer;
 use crate::kernel::mutex::{Mutex, order};
-use crate::metadata::permission::ProvedIdentities;
-use crate::options::limit::Limit;
-use downloads::Downloads;
-use last_known::LastKnown;
-pub(crate) use last_known::Read;
 
 /// The number of znodes to refresh at once.
 const WINDOW: Limit = Limit::new(128, 1);

@@ -13,6 +13,7 @@ use znodefs::client::{Error, Operations};
 use znodefs::path::is_within;
 use znodefs::wire::{Request, Response, condition};
 use znodefs::{Acl, ErrorCode, OpCode, Stat, Zxid};
+use znodefs_mount_core::cache::Inode;
 
 use super::barriers::Barrier;
 use super::{NO_WATCH, Tree};
@@ -41,6 +42,11 @@ impl Target {
     /// Identifies the znode from which this stat was read.
     pub(crate) fn new(path: impl Into<Arc<str>>, stat: &Stat) -> Target {
         Target::at(path, stat.czxid.max(stat.mzxid).max(stat.pzxid))
+    }
+
+    /// Identifies the znode of an inode.
+    pub(crate) fn of(inode: &Inode) -> Target {
+        Target::new(inode.path.clone(), &inode.znode.stat)
     }
 
     /// Identifies the znode that was at `path` at the zxid `existed_at`.

@@ -5,9 +5,10 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use znodefs_mount_core::kernel::{InodeNo, ThreadId};
+
 use super::{Open, recall, scan};
 use crate::caller::mounts::Devices;
-use crate::kernel::{InodeNo, ThreadId};
 
 /// What one question has read from `/proc`, so that it scans each process at most once. It is not
 /// `Send`, so no task can keep it across an `await`.

@@ -8,10 +8,12 @@ use std::os::unix::net::UnixDatagram;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
+use znodefs_mount_core::process::Opening;
+
 use super::*;
 use crate::caller::Caller;
 use crate::caller::process::Proc;
-use crate::caller::processes::{Opening, Processes};
+use crate::caller::processes::Processes;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Reads {

@@ -5,18 +5,19 @@ use bytes::Bytes;
 use znodefs::ErrorCode::{InvalidAcl, NoAuth, NoNode};
 use znodefs::client::Operations;
 use znodefs::{Acl, Stat};
+use znodefs_mount_core::files::changes::Changes;
+use znodefs_mount_core::files::open_file::stream::InDoubtAppend;
+use znodefs_mount_core::files::open_file::{Commit, Value};
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::metadata::interim::Interim;
+use znodefs_mount_core::metadata::{Metadata, staying_closed};
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::{Content, Znode};
 
 use super::Committer;
-use crate::cache::Outcome;
 use crate::failure::{Failure, Result, Unless};
 use crate::files::FileHandle;
-use crate::files::changes::Changes;
-use crate::files::open_file::stream::InDoubtAppend;
-use crate::files::open_file::{Commit, Value};
-use crate::kernel::InodeNo;
-use crate::metadata::interim::Interim;
-use crate::metadata::{Metadata, staying_closed};
-use crate::tree::{Content, Target, Znode};
+use crate::tree::Target;
 
 impl Committer {
     /// Like [`Committer::send`], but first marks the coming value as interim in the znode's ACL.

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use fuser::Errno;
 use znodefs::ErrorCode::NoAuth;
 use znodefs::client::Operations;
+use znodefs_mount_core::files::open_file::{ClosedAt, Commit};
+use znodefs_mount_core::znode::Content;
 
 use super::Committer;
 use crate::failure::{Failure, Result, Unless};
 use crate::files::FileHandle;
-use crate::files::open_file::{ClosedAt, Commit};
-use crate::tree::NO_WATCH;
-use crate::tree::{Content, Target};
+use crate::tree::{NO_WATCH, Target};
 
 impl Committer {
     /// Records the moment of a close that enters the queue.

@@ -3,13 +3,14 @@
 //! credentials, whose users audit ACLs.
 
 use znodefs::Permissions;
+use znodefs_mount_core::files::open_file::Commit;
+use znodefs_mount_core::metadata::Metadata;
+use znodefs_mount_core::znode::{Content, Znode};
 
 use super::{CommitKind, Committer};
 use crate::failure::Result;
 use crate::files::FileHandle;
-use crate::files::open_file::Commit;
-use crate::metadata::Metadata;
-use crate::tree::{Content, Target, Znode};
+use crate::tree::Target;
 
 impl Committer {
     /// Returns whether a commit sends no `setACL` of its own, so that another `setACL` may be
@@ -64,7 +65,7 @@ impl Committer {
         }
 
         let Ok(inode) = self.cache.live_inode(file.inode) else { return };
-        let target = inode.target();
+        let target = Target::of(&inode);
         let znode = inode.znode;
         let mut metadata = Metadata::of(&znode.acl);
         let spent = metadata.interim.take_if(|mark| was_interim && mark.is_spent(&znode.stat));

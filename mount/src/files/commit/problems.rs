@@ -6,14 +6,14 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use fuser::Errno;
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::files::open_file::Commit;
+use znodefs_mount_core::files::policy::Trigger;
+use znodefs_mount_core::files::rewrites::describe;
 
 use super::Committer;
-use crate::cache::Inode;
 use crate::failure::Failure;
 use crate::files::FileHandle;
-use crate::files::open_file::Commit;
-use crate::files::policy::Trigger;
-use crate::files::rewrites::describe;
 use crate::tree::CallProgress;
 
 impl Committer {

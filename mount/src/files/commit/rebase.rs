@@ -2,11 +2,12 @@
 //! version that the handle has read means nothing.
 
 use znodefs::ErrorCode::NoAuth;
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::files::open_file::{Commit, Value};
 
 use super::Committer;
-use crate::cache::Inode;
 use crate::failure::{Result, Unless};
-use crate::files::open_file::{Commit, Value};
+use crate::tree::Target;
 
 /// A version that no znode has, unlike -1, which matches all.
 const NO_VERSION: i32 = -2;
@@ -22,14 +23,14 @@ impl Committer {
         let known = self.cache.known_value(inode);
         let found = match known {
             Some(known) => Some(known),
-            None => self.tree.content_of(&inode.target()).await.unless(NoAuth)?,
+            None => self.tree.content_of(&Target::of(&inode)).await.unless(NoAuth)?,
         };
-        self.check_not_replaced(inode.number, &inode.target())?;
+        self.check_not_replaced(inode.number, &Target::of(&inode))?;
         let found = found.map(Value::of);
         let last = commit.base().map(|base| &*base.data);
         let now = found.as_ref().map(|found| &*found.data);
         if !self.cache.lock().confirm_rename(inode.number, last, now) {
-            return Err(inode.target().missing());
+            return Err(Target::of(&inode).missing());
         }
 
         match commit {

@@ -5,14 +5,15 @@ use bytes::Bytes;
 use fuser::Errno;
 use znodefs::client::Operations;
 use znodefs::{ErrorCode, Permissions};
+use znodefs_mount_core::files::changes::Changes;
+use znodefs_mount_core::files::open_file::{Commit, Value};
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::znode::Content;
 
 use super::{CommitKind, Committer};
 use crate::failure::{Failure, Result, Unless};
 use crate::files::FileHandle;
-use crate::files::changes::Changes;
-use crate::files::open_file::{Commit, Value};
-use crate::kernel::InodeNo;
-use crate::tree::{Content, Target};
+use crate::tree::Target;
 
 impl Committer {
     /// Sends a commit.

@@ -5,15 +5,17 @@
 use fuser::Errno;
 use futures_util::future::join;
 use znodefs::Stat;
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::files::open_file::Commit;
+use znodefs_mount_core::kernel::{Forget, InodeNo};
+use znodefs_mount_core::metadata::{Metadata, Times, staying_closed};
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::{Content, Shape, Znode};
 
 use super::{CommitKind, Committer};
-use crate::cache::{Inode, Outcome};
 use crate::failure::Result;
 use crate::files::FileHandle;
-use crate::files::open_file::Commit;
-use crate::kernel::{Forget, InodeNo};
-use crate::metadata::{Metadata, Times, staying_closed};
-use crate::tree::{Content, Shape, Target, Znode, next_version};
+use crate::tree::{Target, next_version};
 
 impl Committer {
     /// Hides from a file's times a `setData` that only signals the close, and the `setACL` that
@@ -86,7 +88,7 @@ impl Committer {
     /// an error.
     async fn store_times(&self, number: InodeNo, times: Option<Times>) -> Option<()> {
         let inode = self.cache.live_inode(number).ok()?;
-        let target = inode.target();
+        let target = Target::of(&inode);
         let mut known = inode.znode.clone();
         // An empty ACL stands for one that the mount may not read.
         while known.stat.czxid == inode.czxid() && !known.acl.is_empty() {

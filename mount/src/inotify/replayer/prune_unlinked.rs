@@ -10,10 +10,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use znodefs::client::Operations;
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::cache::inode_table::InodeTable;
+use znodefs_mount_core::kernel::InodeNo;
 
-use crate::cache::inode_table::InodeTable;
-use crate::cache::{Cache, Inode};
-use crate::kernel::{InodeNo, Kernel};
+use crate::cache::Cache;
+use crate::kernel::Kernel;
 use crate::tree::Tree;
 
 /// The delay before the first pruning, within which the kernel evicts most removed files on its

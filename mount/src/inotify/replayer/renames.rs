@@ -4,19 +4,22 @@ use nix::errno::Errno;
 use znodefs::client::Operations;
 use znodefs::subtree::ancestry;
 use znodefs::{ErrorCode, Zxid, path};
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::events::echo::ZnodeChangeKind;
+use znodefs_mount_core::events::remote_changes::{ChangeNo, PendingChange};
+use znodefs_mount_core::events::rename_detector::Rename;
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::limit::Limit;
+use znodefs_mount_core::replay::case::Case;
+use znodefs_mount_core::replay::intents::OUTSIDE;
+use znodefs_mount_core::replay::plan::{self, RenamePlan};
+use znodefs_mount_core::replay::policy::{Step, decide};
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::view::replays::ReplayProgress;
 
 use super::{ATTEMPTS_MAX, RETRY_PAUSE, Replayer};
-use crate::cache::{Inode, Outcome, ReplayProgress};
-use crate::events::echo::ZnodeChangeKind;
-use crate::events::remote_changes::{ChangeNo, PendingChange};
-use crate::events::rename_detector::Rename;
 use crate::failure::{Attempt, Result, Unless};
-use crate::inotify::case::Case;
-use crate::inotify::intents::OUTSIDE;
-use crate::inotify::plan::{self, RenamePlan};
-use crate::inotify::policy::{Step, decide};
-use crate::kernel::{InodeNo, Kernel, ReplayError};
-use crate::options::limit::Limit;
+use crate::kernel::{Kernel, ReplayError};
 
 /// The maximum number of plans for one rename. A concurrent sweep or lookup of the old name can
 /// evict the inode that a plan relies on.

@@ -2,17 +2,19 @@
 
 use nix::errno::Errno;
 use znodefs::client::Operations;
+use znodefs_mount_core::events::announcer::Replayed;
+use znodefs_mount_core::events::echo::ZnodeChangeKind;
+use znodefs_mount_core::kernel::ReplayAction;
+use znodefs_mount_core::replay::case::Case;
+use znodefs_mount_core::replay::intents::{Intent, OUTSIDE, ReplayStep};
+use znodefs_mount_core::replay::plan;
+use znodefs_mount_core::view::KernelView;
+use znodefs_mount_core::view::replays::ReplayProgress;
+use znodefs_mount_core::znode::{Shape, Znode};
 
 use super::{ATTEMPTS_MAX, DentryUse, RETRY_PAUSE, Replayer};
-use crate::cache::{KernelView, ReplayProgress};
-use crate::events::announcer::Replayed;
-use crate::events::echo::ZnodeChangeKind;
 use crate::failure::Attempt;
-use crate::inotify::case::Case;
-use crate::inotify::intents::{Intent, OUTSIDE, ReplayStep};
-use crate::inotify::plan;
-use crate::kernel::{Kernel, ReplayAction, ReplayError};
-use crate::tree::{Shape, Znode};
+use crate::kernel::{Kernel, ReplayError};
 
 impl Replayer {
     /// Sends a step's command to the helper. Until it has ended, the step's intents answer the

@@ -13,13 +13,13 @@ use znodefs::client::{Error, Operations};
 use znodefs::recipe::LockTicket;
 use znodefs::recipe::contender::Contender;
 use znodefs::{SessionId, path};
+use znodefs_mount_core::kernel::RequestId;
+use znodefs_mount_core::locks::table::LockTable;
+use znodefs_mount_core::naming::OWN_ZNODE;
 
 use super::{LockRequest, Queues, UNKNOWN_HOLDER};
 use crate::caller::Caller;
-use crate::kernel::RequestId;
 use crate::kernel::mutex::Mutex;
-use crate::locks::table::LockTable;
-use crate::naming::OWN_ZNODE;
 
 /// The time between attempts during an outage.
 const PAUSE: Duration = Duration::from_millis(100);

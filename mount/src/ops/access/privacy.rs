@@ -9,14 +9,14 @@ use znodefs::ErrorCode::{NoAuth, NoNode};
 use znodefs::metadata::is_closed_by_default;
 use znodefs::wire::role::rule;
 use znodefs::{Acl, path};
+use znodefs_mount_core::limit::Limit;
+use znodefs_mount_core::metadata::{CLOSED_MODE, Metadata};
+use znodefs_mount_core::rename::MovedZnode;
+use znodefs_mount_core::view::calls::Outcome;
 
-use crate::cache::Outcome;
 use crate::failure::{Result, Unless};
-use crate::metadata::{CLOSED_MODE, Metadata};
 use crate::ops::Filesystem;
-use crate::options::limit::Limit;
 use crate::tree::Target;
-use crate::tree::rename::MovedZnode;
 
 /// The number of znodes with requests in flight.
 const WINDOW: Limit = Limit::new(256, 1);

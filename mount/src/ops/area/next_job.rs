@@ -17,18 +17,18 @@ use std::time::Duration;
 
 use fuser::{Errno, FileType};
 use znodefs::{ErrorCode, path};
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::locks::registry::{Lock, LockId};
+use znodefs_mount_core::naming::{self, FileName};
+use znodefs_mount_core::znode::Shape;
 
 use super::{is_area, takes_lock};
 use crate::cache::recent::Act;
 use crate::caller::Caller;
 use crate::caller::processes::{RemovalCall, inspect};
 use crate::failure::Result;
-use crate::kernel::InodeNo;
-use crate::locks::registry::{Lock, LockId};
-use crate::naming::{self, FileName};
 use crate::ops::Filesystem;
 use crate::ops::names::{LookupReply, fences_at, has_fence, path_of};
-use crate::tree::Shape;
 
 /// Returns whether a holder's `LOOKUP` of its lost lock may be the only sign of a cleanup.
 async fn is_cleanup(

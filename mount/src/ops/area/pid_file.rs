@@ -1,15 +1,17 @@
 //! Binds a lock in a lock area to the process whose PID is written into it. A wrong binding would
 //! end the lock too early, so in unclear cases the lock lasts as long as the mount's session.
 
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::kernel::{RawPid, ThreadId};
+use znodefs_mount_core::locks::holder::Holder;
+use znodefs_mount_core::locks::registry::Lock;
+use znodefs_mount_core::metadata::Metadata;
+use znodefs_mount_core::process::ProcessId;
+
 use super::possible_lock;
-use crate::cache::Inode;
 use crate::caller::Caller;
-use crate::caller::processes::{ProcessId, Processes, inspect};
+use crate::caller::processes::{Processes, inspect};
 use crate::files::FileHandle;
-use crate::kernel::{RawPid, ThreadId};
-use crate::locks::holder::Holder;
-use crate::locks::registry::Lock;
-use crate::metadata::Metadata;
 use crate::ops::{Filesystem, lock_znode};
 
 /// The maximum length of a line with a PID and its padding.

@@ -5,17 +5,17 @@
 
 use znodefs::client::Operations;
 use znodefs::{SessionId, Stat};
+use znodefs_mount_core::cache::{Dentry, Inode};
+use znodefs_mount_core::kernel::{InodeNo, ThreadId};
+use znodefs_mount_core::locks::registry::Lock;
+use znodefs_mount_core::metadata::Metadata;
+use znodefs_mount_core::rename::MovedZnode;
+use znodefs_mount_core::znode::Znode;
 
 use super::{is_area, note_value, possible_lock};
-use crate::cache::{Dentry, Inode};
 use crate::failure::Result;
-use crate::kernel::{InodeNo, ThreadId};
 use crate::locks::Lifetime;
-use crate::locks::registry::Lock;
-use crate::metadata::Metadata;
 use crate::ops::Filesystem;
-use crate::tree::Znode;
-use crate::tree::rename::MovedZnode;
 
 /// Returns whether a lock directory stays a lock when it moves into a directory.
 pub(crate) fn may_move_directory(fs: &Filesystem, source: &MovedZnode, to: InodeNo) -> bool {

@@ -1,11 +1,12 @@
 //! Fences the process that has taken a lock without a PID, while that process runs. The fence never
 //! passes to an ancestor, which may be cron, sshd or the parent of many jobs.
 
-use crate::cache::Inode;
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::locks::holder::Holder;
+use znodefs_mount_core::process::ProcessId;
+
 use crate::caller::Caller;
-use crate::caller::processes::ProcessId;
 use crate::caller::program::Program;
-use crate::locks::holder::Holder;
 use crate::ops::Filesystem;
 
 /// Returns the process that takes a lock: the creator, or the shell that has run mkdir(1) or ln(1).

@@ -12,14 +12,14 @@ use std::sync::Arc;
 
 use fuser::Errno;
 use lru::LruCache;
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::kernel::{InodeNo, ThreadId};
 
-use crate::cache::Inode;
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
 use crate::caller::program::Program;
 use crate::failure::{Result, require};
 use crate::kernel::mutex::Mutex;
-use crate::kernel::{InodeNo, ThreadId};
 use crate::ops::Filesystem;
 
 const THREADS_MAX: NonZeroUsize = NonZeroUsize::new(1024).unwrap();

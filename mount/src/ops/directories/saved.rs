@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::sync::Mutex;
-
-use crate::cache::listing::DirectoryListing;
+use znodefs_mount_core::cache::listing::DirectoryListing;
 
 type Listing = Mutex<Option<DirectoryListing>>;
 

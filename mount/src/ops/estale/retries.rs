@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use znodefs_mount_core::kernel::{InodeNo, NO_THREAD, ThreadId};
 
 use crate::kernel::mutex::Mutex;
-use crate::kernel::{InodeNo, NO_THREAD, ThreadId};
 
 /// How long after a thread's `ESTALE` or last lookup its requests count as the ESTALE retry.
 const RETRY_WINDOW: Duration = Duration::from_secs(1);

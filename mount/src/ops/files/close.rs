@@ -6,16 +6,16 @@ pub(crate) mod hard;
 use std::sync::Arc;
 
 use znodefs::recipe::LockTicket;
+use znodefs_mount_core::files::policy::Trigger;
+use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_PROCESS, ThreadId};
+use znodefs_mount_core::locks::registry::{Lock, LockKind};
+use znodefs_mount_core::locks::table::LockKey;
+use znodefs_mount_core::view::calls::Outcome;
 
 use super::{closed, commit};
-use crate::cache::Outcome;
 use crate::caller::Caller;
 use crate::failure::Result;
 use crate::files::FileHandle;
-use crate::files::policy::Trigger;
-use crate::kernel::{HandleNo, InodeNo, NO_PROCESS, ThreadId};
-use crate::locks::registry::{Lock, LockKind};
-use crate::locks::table::LockKey;
 use crate::ops::Filesystem;
 use crate::tree::barriers::Barrier;
 

@@ -2,9 +2,9 @@
 //! ignores. The reply that an open waits for anyway tells how long the file can get.
 
 use fuser::Errno;
+use znodefs_mount_core::files::open_file::OpenFile;
 
 use crate::files::FileHandle;
-use crate::files::open_file::OpenFile;
 use crate::ops::Filesystem;
 
 /// Asks the servers again if a file is to grow beyond its limit. Room may have been made since.

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use znodefs_mount_core::files::policy::Trigger;
+
 use crate::files::FileHandle;
-use crate::files::policy::Trigger;
 use crate::ops::Filesystem;
 
 /// Commits the appends of files that are still open, and output that replaces no value. Logs all

@@ -7,11 +7,12 @@
 
 use std::time::Duration;
 
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::kernel::{InodeNo, NO_THREAD};
+
 use super::{newest_content, value_for_reader};
-use crate::cache::Inode;
 use crate::caller::{Caller, is_thread_of};
 use crate::files::FileHandle;
-use crate::kernel::{InodeNo, NO_THREAD};
 use crate::ops::Filesystem;
 
 /// How long a program may take from its open or fstat(2) to its first read.

@@ -8,12 +8,12 @@
 use std::ffi::OsStr;
 
 use znodefs::path;
+use znodefs_mount_core::kernel::{InodeNo, ThreadId};
+use znodefs_mount_core::locks::registry::Lock;
 
 use crate::caller::Caller;
 use crate::caller::processes::{Processes, inspect};
-use crate::kernel::{InodeNo, ThreadId};
 use crate::locks::leftovers::Cause;
-use crate::locks::registry::Lock;
 use crate::ops::Filesystem;
 use crate::ops::names::path_of;
 

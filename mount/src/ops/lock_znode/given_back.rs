@@ -4,10 +4,11 @@
 
 use std::ffi::OsStr;
 
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::locks::registry::{Registry, ids};
+
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
-use crate::kernel::InodeNo;
-use crate::locks::registry::{Registry, ids};
 use crate::ops::Filesystem;
 use crate::ops::names::path_of;
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use znodefs::path;
 use znodefs::wire::{EventType, WatchedEvent};
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::naming;
 
 use super::pitfalls;
-use crate::cache::Inode;
-use crate::naming;
 use crate::ops::Filesystem;
 
 /// Notices that another client has broken a lock, or that the holder of a lock directory is gone.

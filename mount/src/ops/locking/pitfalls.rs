@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use fuser::Errno;
 use znodefs::client::Operations;
+use znodefs_mount_core::kernel::{HandleNo, InodeNo, ThreadId};
 
 use crate::caller::program::Program;
 use crate::caller::{Caller, exists};
 use crate::failure::{Failure, Result};
 use crate::kernel::mutex::Mutex;
-use crate::kernel::{HandleNo, InodeNo, ThreadId};
 use crate::locks::warnings::Topic;
 use crate::ops::Filesystem;
 

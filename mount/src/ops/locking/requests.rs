@@ -12,18 +12,19 @@ use znodefs::file_view::names::file_name;
 use znodefs::mount_request::{Answer, Question, Request};
 use znodefs::path;
 use znodefs::recipe::subtree::{WINDOW, ancestry};
+use znodefs_mount_core::cache::ROOT;
+use znodefs_mount_core::kernel::{HandleNo, InodeNo};
+use znodefs_mount_core::locks::registry;
+use znodefs_mount_core::znode::Shape;
 
-use crate::cache::ROOT;
 use crate::caller::Caller;
 use crate::failure::Result;
 use crate::files::FileHandle;
 use crate::kernel::mutex::Mutex;
-use crate::kernel::{HandleNo, InodeNo};
 use crate::locks::queues::LockTerms;
-use crate::locks::registry;
 use crate::ops::Filesystem;
 use crate::ops::access::want;
-use crate::tree::{NO_WATCH, Shape};
+use crate::tree::NO_WATCH;
 
 const LONG_ANSWERS_MAX: usize = 16;
 /// The number of characters to which the name of a holder is cut. Any client can choose it.

@@ -1,11 +1,11 @@
 //! Checks that an inode has not been renamed or removed since a system call began to change it.
 
 use znodefs::ErrorCode::NoAuth;
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::kernel::InodeNo;
 
 use super::update_inode;
-use crate::cache::Inode;
 use crate::failure::{Failure, Result, Unless};
-use crate::kernel::InodeNo;
 use crate::ops::Filesystem;
 
 /// The inode number in `Failure::Outdated` for a znode of which the kernel has no inode.

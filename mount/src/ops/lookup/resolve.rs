@@ -4,21 +4,21 @@ use std::ffi::OsStr;
 
 use fuser::Errno;
 use znodefs::{ErrorCode, path};
+use znodefs_mount_core::cache::{Dentry, Inode};
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::naming::suffix::Suffix;
+use znodefs_mount_core::naming::{self, FileName};
+use znodefs_mount_core::view::KernelView;
+use znodefs_mount_core::view::absence::Proof;
+use znodefs_mount_core::znode::{Shape, Znode};
 
 use super::{LookupReply, entry, settled_znode};
 use crate::cache::recent::Act;
-use crate::cache::view::absence::Proof;
-use crate::cache::{Dentry, Inode, KernelView};
 use crate::caller::Caller;
 use crate::failure::{Result, Unless, require};
-use crate::kernel::InodeNo;
-use crate::naming::suffix::Suffix;
-use crate::naming::{self, FileName};
 use crate::ops::access::want;
-use crate::ops::lifetimes::has_other_ttl;
-use crate::ops::lifetimes::{fits, holds};
+use crate::ops::lifetimes::{fits, has_other_ttl, holds};
 use crate::ops::{Filesystem, area};
-use crate::tree::{Shape, Znode};
 
 /// Finds the znode that a name stands for, and gives it an inode.
 pub(super) async fn request_entry(
@@ -29,7 +29,7 @@ pub(super) async fn request_entry(
 ) -> Result<LookupReply> {
     let directory = fs.cache.directory(parent)?;
     fs.access.check_directory(caller, &directory, want::SEARCH).await?;
-    let parsed = naming::parse(name, directory.is_root()).map_err(Errno::from)?;
+    let parsed = naming::parse(name, directory.is_root())?;
     let requested = name.to_string_lossy();
     let dentry = Dentry::new(parent, &requested);
 

@@ -4,21 +4,20 @@ use std::ffi::OsStr;
 
 use fuser::Errno;
 use znodefs::{ErrorCode, Stat, path};
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::naming::{self, FileName};
+use znodefs_mount_core::rename::MovedZnode;
+use znodefs_mount_core::view::absence::Proof;
+use znodefs_mount_core::znode::{Shape, Znode};
 
 use super::name::{Name, drop_outdated_source};
 use super::{RenameKind, numbers};
-use crate::cache::Inode;
-use crate::cache::view::absence::Proof;
 use crate::caller::Caller;
 use crate::failure::{Attempt, Result, Unless, require};
 use crate::locks::Lifetime;
-use crate::naming::{self, FileName};
-use crate::ops::create::check_not_copied;
-use crate::ops::create::{current_acl, parse_new};
+use crate::ops::create::{check_not_copied, current_acl, parse_new};
 use crate::ops::remove::Removal;
 use crate::ops::{Filesystem, area};
-use crate::tree::rename::MovedZnode;
-use crate::tree::{Shape, Znode};
 
 pub(super) enum CheckedNames {
     /// Source and target are one name, so rename(2) does nothing.
@@ -35,7 +34,7 @@ pub(super) async fn check_names(
     (new, new_name): (&Inode, &OsStr),
     kind: RenameKind,
 ) -> Result<CheckedNames> {
-    let source = naming::parse(name, old.is_root()).map_err(Errno::from)?;
+    let source = naming::parse(name, old.is_root())?;
     let target = parse_new(new, new_name)?;
     if matches!(target, FileName::Creation(..)) {
         check_not_copied(caller, new, new_name, false).await?;

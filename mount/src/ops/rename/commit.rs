@@ -1,16 +1,17 @@
 //! The third phase of a rename: changes the tree.
 
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::rename::{MovedZnode, NewStats};
+use znodefs_mount_core::znode::Shape;
+
 use super::name::Name;
 use super::permissions::restrict_target;
 use super::plan::{Destination, RenamePlan};
 use crate::caller::Caller;
 use crate::failure::{Attempt, Result};
-use crate::kernel::InodeNo;
 use crate::locks::LockRename;
 use crate::ops::Filesystem;
-use crate::tree::Shape;
 use crate::tree::barriers::Barrier;
-use crate::tree::rename::{MovedZnode, NewStats};
 
 /// If the target's znode is kept, takes read access from those who may not read the source,
 /// provided that this mount may set the ACL. This must precede the multi, which cannot set an ACL

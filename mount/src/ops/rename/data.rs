@@ -2,16 +2,17 @@
 //! stays, and only its data moves.
 
 use fuser::Errno;
+use znodefs_mount_core::naming::DATA;
+use znodefs_mount_core::rename::{MovedZnode, RenameOperation, move_subtree};
+use znodefs_mount_core::znode::Shape;
 
 use super::RenameKind;
 use super::name::{Name, drop_outdated_target};
 use super::plan::{check_copyable, conditions_of, renamer};
 use crate::failure::{Attempt, Result, require};
-use crate::naming::DATA;
 use crate::ops::Filesystem;
 use crate::ops::remove::save_content;
-use crate::tree::rename::{MovedZnode, RenameOperation, move_subtree};
-use crate::tree::{Shape, Target};
+use crate::tree::Target;
 
 /// Makes one attempt at a rename from or to `@data`.
 pub(super) async fn try_move(

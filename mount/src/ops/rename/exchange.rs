@@ -2,20 +2,22 @@
 
 use fuser::Errno;
 use znodefs::SessionId;
+use znodefs_mount_core::rename::{
+    MovedZnode, NewStats, RenameOperation, exchange_files, move_subtree, new_acls,
+};
+use znodefs_mount_core::view::KernelView;
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::{Shape, Znode};
 
 use super::commit::raise_barriers;
 use super::name::{Name, drop_outdated_source};
 use super::permissions::{differ, may_recreate, replacing_file, restrict_target};
 use super::plan::{conditions_of, renamer};
 use super::record::{move_files, store_moved};
-use crate::cache::{KernelView, Outcome};
 use crate::failure::{Attempt, Result, require};
 use crate::ops::Filesystem;
 use crate::ops::access::privacy::adapt_to_rename;
-use crate::tree::rename::{
-    MovedZnode, NewStats, RenameOperation, exchange_files, move_subtree, new_acls,
-};
-use crate::tree::{Shape, Target, Znode};
+use crate::tree::Target;
 
 /// Exchanges the data of two files.
 pub(super) async fn try_exchange(fs: &Filesystem, from: &Name, to: &Name) -> Result<Attempt> {

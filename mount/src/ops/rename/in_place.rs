@@ -1,25 +1,26 @@
 //! Changes the lifetime of a file, by a rename onto its own name.
 
 use fuser::Errno;
-use znodefs::ErrorCode;
-use znodefs::SessionId;
+use znodefs::{ErrorCode, SessionId};
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::kernel::{InodeNo, ThreadId};
+use znodefs_mount_core::metadata::{Expiry, Metadata};
+use znodefs_mount_core::naming::{self, FileName};
+use znodefs_mount_core::rename::{move_subtree, new_acls};
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::Shape;
 
 use super::commit::raise_barriers;
 use super::name::Name;
 use super::plan::{check_copyable, renamer};
 use super::record::move_files;
-use crate::cache::{Inode, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Attempt, Result, Unless};
-use crate::kernel::{InodeNo, ThreadId};
 use crate::locks::Remover;
-use crate::metadata::{Expiry, Metadata};
-use crate::naming::{self, FileName};
 use crate::ops::access::want;
 use crate::ops::lifetimes::has_other_ttl;
 use crate::ops::{Filesystem, area};
-use crate::tree::rename::{move_subtree, new_acls};
-use crate::tree::{Shape, Target};
+use crate::tree::Target;
 
 /// Makes a file in a lock area persistent after a thread has taken a file lock on it: other hosts
 /// must be able to open it to wait for that lock.

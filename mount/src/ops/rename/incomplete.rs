@@ -1,15 +1,15 @@
-//! Renames of a file whose data [was dropped](crate::files::incomplete). It may get an unused name,
+//! Renames of a file whose data [was dropped](znodefs_mount_core::files::incomplete). It may get an unused name,
 //! but neither replace a file nor become a special znode.
 
 use std::ffi::OsStr;
 
 use fuser::Errno;
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::naming;
 
 use super::RenameKind;
-use crate::cache::Inode;
 use crate::failure::{Failure, Result};
-use crate::kernel::InodeNo;
-use crate::naming;
 use crate::ops::Filesystem;
 use crate::ops::lookup::refresh::refresh;
 use crate::ops::names::path_of;

@@ -6,18 +6,20 @@ use fuser::Errno;
 use znodefs::recipe::lock_directory::is_lock_directory;
 use znodefs::wire::role::rule;
 use znodefs::{Stat, path};
+use znodefs_mount_core::cache::{Dentry, Inode};
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::naming::FileName;
+use znodefs_mount_core::naming::suffix::Suffix;
+use znodefs_mount_core::rename::MovedZnode;
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::{Content, Shape, Znode};
 
 use super::RenameKind;
-use crate::cache::{Dentry, Inode, Outcome};
 use crate::failure::{Attempt, Result, require};
-use crate::kernel::InodeNo;
-use crate::naming::FileName;
-use crate::naming::suffix::Suffix;
 use crate::ops::access::privacy::{AclChange, adapt_to_rename};
 use crate::ops::lookup::settled_znode;
 use crate::ops::{Filesystem, area};
-use crate::tree::rename::MovedZnode;
-use crate::tree::{Content, Shape, Target, Znode};
+use crate::tree::Target;
 
 /// A name in a directory with the path of its znode.
 pub(super) struct Name {
@@ -42,7 +44,7 @@ impl Name {
             parent: directory.number,
             shown: name.to_string_lossy().into_owned(),
             path,
-            directory: directory.target(),
+            directory: Target::of(&directory),
             directory_acls: None,
             omits_metadata: false,
             suffix: None,
@@ -90,7 +92,7 @@ impl Name {
     pub(super) async fn find(&self, fs: &Filesystem) -> Result<(Target, Shape)> {
         settled_znode(fs, self.dentry()).await;
         if let Some(held) = fs.cache.find(self.parent, &self.shown) {
-            return Ok((held.target(), held.shape));
+            return Ok((Target::of(&held), held.shape));
         }
         let (znode, shape) = self.fetch(fs).await?.ok_or(Errno::ENOENT)?;
         Ok((Target::new(&*self.path, &znode.stat), shape))

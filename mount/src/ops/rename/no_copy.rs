@@ -7,13 +7,14 @@ use fuser::Errno;
 use znodefs::ErrorCode::{NoAuth, NoNode};
 use znodefs::client::Operations;
 use znodefs::path;
+use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::metadata::Metadata;
+use znodefs_mount_core::naming::{self, FileName};
+use znodefs_mount_core::znode::Znode;
 
-use crate::cache::Inode;
 use crate::failure::{Failure, Result, Unless};
-use crate::metadata::Metadata;
-use crate::naming::{self, FileName};
 use crate::ops::Filesystem;
-use crate::tree::{NO_WATCH, Znode};
+use crate::tree::NO_WATCH;
 
 /// Fails if a copy in place of a rename would end a lifetime.
 pub(super) async fn check(

@@ -3,15 +3,15 @@
 use std::collections::HashMap;
 
 use znodefs::{Acl, path};
+use znodefs_mount_core::cache::Dentry;
+use znodefs_mount_core::cache::inode_table::{InodeTable, number_to_store};
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::metadata::Metadata;
+use znodefs_mount_core::naming;
+use znodefs_mount_core::rename::MovedZnode;
+use znodefs_mount_core::znode::Znode;
 
 use super::name::Name;
-use crate::cache::Dentry;
-use crate::cache::inode_table::{InodeTable, number_to_store};
-use crate::kernel::InodeNo;
-use crate::metadata::Metadata;
-use crate::naming;
-use crate::tree::Znode;
-use crate::tree::rename::MovedZnode;
 
 /// Stores each source's inode number in its metadata. `sources` has parents before their children.
 pub(super) fn carry(inodes: &InodeTable, [from, to]: [&Name; 2], sources: &mut [MovedZnode]) {

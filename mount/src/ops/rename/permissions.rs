@@ -4,14 +4,15 @@
 
 use znodefs::wire::role::rule;
 use znodefs::{Acl, Permissions};
+use znodefs_mount_core::metadata::Metadata;
+use znodefs_mount_core::metadata::permission::is_masked;
+use znodefs_mount_core::rename::MovedZnode;
+use znodefs_mount_core::znode::Znode;
 
 use super::name::Name;
 use crate::failure::{Attempt, Result};
-use crate::metadata::Metadata;
-use crate::metadata::permission::is_masked;
 use crate::ops::Filesystem;
-use crate::tree::rename::MovedZnode;
-use crate::tree::{Target, Znode};
+use crate::tree::Target;
 
 /// Returns the source as it is to be created in place of a target: with its own metadata, and the
 /// identities that the target admits.

@@ -4,19 +4,20 @@
 use fuser::Errno;
 use znodefs::Stat;
 use znodefs::client::Operations;
+use znodefs_mount_core::metadata::permission::is_masked;
+use znodefs_mount_core::metadata::{Metadata, nanoseconds};
+use znodefs_mount_core::rename::{
+    MovedZnode, NotAtomic, RenameOperation, Renamer, move_subtree, new_acls, replace_file,
+};
+use znodefs_mount_core::znode::{Shape, Znode};
 
 use super::check::Operands;
 use super::name::Name;
 use super::permissions;
 use crate::failure::{Failure, Result};
 use crate::locks::Lifetime;
-use crate::metadata::permission::is_masked;
-use crate::metadata::{Metadata, nanoseconds};
 use crate::ops::Filesystem;
-use crate::tree::rename::{
-    MovedZnode, NotAtomic, RenameOperation, Renamer, move_subtree, new_acls, replace_file,
-};
-use crate::tree::{Shape, Target, Znode};
+use crate::tree::Target;
 
 /// What an ordinary rename will change.
 pub(super) struct RenamePlan<'a> {

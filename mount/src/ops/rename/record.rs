@@ -2,18 +2,20 @@
 //! multi could not carry. The rename has succeeded, so nothing here fails it.
 
 use znodefs::Stat;
+use znodefs_mount_core::cache::Moment;
+use znodefs_mount_core::metadata::{nanoseconds, natural_time};
+use znodefs_mount_core::rename::{MovedZnode, NewStats, new_acls};
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::{Content, Znode};
 
 use super::commit::inodes_at;
 use super::name::{Name, drop_outdated_source, drop_outdated_target};
 use super::plan::RenamePlan;
 use super::{numbers, permissions};
-use crate::cache::{Moment, Outcome};
 use crate::caller::Caller;
-use crate::metadata::{nanoseconds, natural_time};
 use crate::ops::attributes::store;
 use crate::ops::{Filesystem, area};
-use crate::tree::rename::{MovedZnode, NewStats, new_acls};
-use crate::tree::{Content, Target, Znode};
+use crate::tree::Target;
 
 /// Makes the inode table and the open files show the rename.
 pub(super) async fn move_cached_state(fs: &Filesystem, plan: &RenamePlan<'_>, stats: &NewStats) {

@@ -4,24 +4,25 @@
 use fuser::Errno;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, ErrorCode, Stat, path};
+use znodefs_mount_core::cache::{Dentry, Moment};
+use znodefs_mount_core::metadata::{Created, Expiry, Metadata};
+use znodefs_mount_core::naming;
+use znodefs_mount_core::naming::suffix::Suffix;
+use znodefs_mount_core::rename::{MovedZnode, move_subtree, new_acls};
+use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::{Shape, Znode};
 
 use super::RenameKind;
 use super::commit::raise_barriers;
 use super::name::Name;
 use super::plan::{check_copyable, conditions_of, renamer};
-use crate::cache::{Dentry, Moment, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Attempt, Result, require};
 use crate::locks::Remover;
-use crate::metadata::Expiry;
-use crate::metadata::{Created, Metadata};
-use crate::naming;
-use crate::naming::suffix::Suffix;
 use crate::ops::lifetimes::{fits, holds};
 use crate::ops::lock_znode::{self, NewZnode};
 use crate::ops::{Filesystem, area};
-use crate::tree::rename::{MovedZnode, move_subtree, new_acls};
-use crate::tree::{Shape, Target, Znode};
+use crate::tree::Target;
 
 /// Makes one attempt at a rename to a name with a suffix.
 pub(super) async fn try_move(

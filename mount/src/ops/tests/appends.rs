@@ -1,9 +1,9 @@
 //! Appends while connections are lost or slow.
 
 use znodefs::client::Operations;
+use znodefs_mount_core::metadata::Metadata;
 
 use super::*;
-use crate::metadata::Metadata;
 
 #[tokio::test]
 async fn an_append_with_a_lost_reply_is_not_applied_twice() {

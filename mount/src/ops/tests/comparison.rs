@@ -5,12 +5,12 @@ use std::time::Duration;
 use znodefs::Zxid;
 use znodefs::wire::filter::{Description, EventDetail};
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
+use znodefs_mount_core::events::announced::{AnnouncedKind, Child};
+use znodefs_mount_core::events::remote_changes::ReplayBatch;
+use znodefs_mount_core::view::ViewInput;
+use znodefs_mount_core::view::tasks::{Task, TaskCapacity};
 
 use super::*;
-use crate::cache::view::ViewInput;
-use crate::cache::view::tasks::{Task, TaskCapacity};
-use crate::events::announced::{AnnouncedKind, Child};
-use crate::events::remote_changes::ReplayBatch;
 use crate::tree::Service;
 
 /// A kernel that only records replays.

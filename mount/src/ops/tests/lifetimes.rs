@@ -1,11 +1,10 @@
 //! Znodes that end with an open file or a process, with concurrent changes by other clients.
 
-use znodefs::{CreateMode, OpCode};
-
 use znodefs::recipe::LockMode;
+use znodefs::{CreateMode, OpCode};
+use znodefs_mount_core::znode::OwnZnode;
 
 use super::*;
-use crate::tree::own_znode::OwnZnode;
 
 const EXCLUSIVE: i32 = libc::O_RDWR | libc::O_EXCL;
 

@@ -179,7 +179,7 @@ async fn a_rename_takes_a_lock_in_an_area_without_its_reply() {
     lose(&mount, OpCode::Multi, true, |_| {});
     mount.rename("/run/new", "/run/lock").await.unwrap();
     let lock = mount.inode("/run/lock").await;
-    mount.tree.delete(&format!("/run/lock/{}", crate::naming::HOLDER));
+    mount.tree.delete(&format!("/run/lock/{}", znodefs_mount_core::naming::HOLDER));
     let late = mount.filesystem.create(ROOT_USER, lock, OsStr::new("pid"), 0o644, 0).await;
     assert_eq!(late.map(drop), Err(Errno::ENOENT), "the lock was broken");
 }

@@ -1,10 +1,10 @@
 //! Open files and directories whose znode, session or caller goes away.
 
 use znodefs::ErrorCode;
+use znodefs_mount_core::view::calls::Outcome;
 
 use super::comparison::Recorder;
 use super::*;
-use crate::cache::Outcome;
 
 /// Returns a descriptor of `/f` whose next read from the start asks the servers.
 async fn read_to_the_end(flags: i32) -> (Mount, HandleNo) {

@@ -15,7 +15,7 @@ fn private() -> Mount {
 }
 
 fn stored(mount: &Mount, path: &str) -> String {
-    Acl::format_list(&crate::metadata::Metadata::without(&acl(&mount.tree.acl(path))))
+    Acl::format_list(&znodefs_mount_core::metadata::Metadata::without(&acl(&mount.tree.acl(path))))
 }
 
 #[tokio::test]

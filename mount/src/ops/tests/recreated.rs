@@ -3,12 +3,14 @@
 
 use parking_lot::Mutex;
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
+use znodefs_mount_core::cache::Dentry;
+use znodefs_mount_core::replay::intents::Busy;
+use znodefs_mount_core::view::ViewInput;
+use znodefs_mount_core::znode::Shape;
 
 use super::comparison::{Recorder, announcing, miss, next_batch};
 use super::*;
-use crate::cache::Dentry;
-use crate::cache::view::ViewInput;
-use crate::tree::{Service, Shape};
+use crate::tree::Service;
 
 /// Returns the names that replays have unlinked, without displaced inodes, which are removed in
 /// another directory.
@@ -87,7 +89,7 @@ async fn the_removal_of_the_data_of_a_directory_spares_new_data() {
 
 #[tokio::test]
 async fn a_deletion_removes_the_inode_that_a_late_answer_brings_but_not_a_later_znode() {
-    for (is_recreated, expected) in [(false, Ok(())), (true, Err(Errno::EBUSY))] {
+    for (is_recreated, expected) in [(false, Ok(())), (true, Err(Busy))] {
         let (mount, filesystem) = announcing().await;
         let parent = mount.inode("/d").await;
         let answer = filesystem.tree.fetch("/d/file", None).await.unwrap().unwrap();

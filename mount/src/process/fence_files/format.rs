@@ -5,10 +5,9 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-
-use crate::caller::processes;
-use crate::kernel::{InodeNo, ThreadId};
-use crate::locks::{holder, registry, table};
+use znodefs_mount_core::kernel::{InodeNo, ThreadId};
+use znodefs_mount_core::locks::{holder, registry, table};
+use znodefs_mount_core::process;
 
 const FORMAT: u32 = 1;
 
@@ -164,12 +163,12 @@ impl LockedFile {
 }
 
 impl Opening {
-    fn of(processes::Opening { inode, thread, time }: processes::Opening) -> Opening {
+    fn of(process::Opening { inode, thread, time }: process::Opening) -> Opening {
         Opening { inode: inode.0, thread: thread.0, time }
     }
 
-    fn load(self) -> processes::Opening {
-        processes::Opening {
+    fn load(self) -> process::Opening {
+        process::Opening {
             inode: InodeNo(self.inode),
             thread: ThreadId(self.thread),
             time: self.time,
@@ -178,11 +177,11 @@ impl Opening {
 }
 
 impl Process {
-    fn of(processes::ProcessId { pid, started }: processes::ProcessId) -> Process {
+    fn of(process::ProcessId { pid, started }: process::ProcessId) -> Process {
         Process { pid, started }
     }
 
-    fn load(self) -> processes::ProcessId {
-        processes::ProcessId { pid: self.pid, started: self.started }
+    fn load(self) -> process::ProcessId {
+        process::ProcessId { pid: self.pid, started: self.started }
     }
 }

@@ -13,9 +13,9 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{Pid, getppid};
 use rustix::fs::{Mode, OFlags};
+use znodefs_mount_core::kernel::ThreadId;
 
 use crate::caller::has_begun_to_exit;
-use crate::kernel::ThreadId;
 use crate::process::kernel_mount::MountIdentity;
 
 /// The kernel sends it when the thread that has started the guard exits. A pidfd would wait for all.

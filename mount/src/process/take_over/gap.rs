@@ -9,9 +9,9 @@ use znodefs::Zxid;
 use znodefs::client::{Delivery, FilterNews, SessionState, Sink};
 use znodefs::wire::WatchedEvent;
 use znodefs::wire::filter::{Description, EventDetail};
+use znodefs_mount_core::events::echo::{ZnodeChange, ZnodeChangeKind};
+use znodefs_mount_core::events::rename_detector::{Detected, RenameDetector};
 
-use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
-use crate::events::rename_detector::{Detected, RenameDetector};
 use crate::fuse::session::{EventPosition, EventStream, RootEvents};
 use crate::kernel::mutex::{Mutex, order};
 

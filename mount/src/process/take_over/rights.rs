@@ -5,9 +5,9 @@ use anyhow::{Context, Result, bail};
 use znodefs::ErrorCode;
 use znodefs::client::{Client, Operations};
 use znodefs::wire::{Request, Response};
+use znodefs_mount_core::naming::MARKER_PREFIX;
 
 use super::probe::ProbeSession;
-use crate::naming::MARKER_PREFIX;
 use crate::process::session::UNREADABLE_ROOT;
 
 /// A version for a `delete` that only tests the permission: servers check the ACL first, and then

@@ -8,9 +8,10 @@ use znodefs::metadata::{HOLDER_ELSEWHERE, holder, holder_path};
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, Permissions, Zxid};
+use znodefs_mount_core::znode::Znode;
 
 use crate::kernel::mutex::{Mutex, order};
-use crate::tree::{NO_WATCH, Tree, Znode};
+use crate::tree::{NO_WATCH, Tree};
 
 /// The paths and czxids of the locks whose holders this process has named.
 #[derive(Default)]

@@ -6,10 +6,10 @@ use znodefs::client::{Error, Operations};
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{CreateMode, Stat, Zxid};
+use znodefs_mount_core::rename::MovedZnode;
 
 use super::{explain_ttl, unknown_outcome};
 use crate::failure::{Failure, Result};
-use crate::tree::rename::MovedZnode;
 use crate::tree::{NO_WATCH, Target, Tree};
 
 impl Tree {

@@ -13,9 +13,9 @@ use bytes::BytesMut;
 use znodefs::OpCode;
 use znodefs::client::Error;
 use znodefs::wire::{Encode, Request};
+use znodefs_mount_core::naming::MARKER_PREFIX;
 
 use crate::kernel::mutex::Mutex;
-use crate::naming::MARKER_PREFIX;
 use crate::tree::{PendingReply, Tree};
 
 /// Requests up to this length are assumed to fit any usable server's `jute.maxbuffer`.

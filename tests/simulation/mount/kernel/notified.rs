@@ -6,7 +6,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{Errno, FileType};
+use fuser::Errno;
+use znodefs::file_view::FileKind;
 use znodefs_mount::harness::{
     Forget, InodeNo, Kernel, ReplayAction, ReplayCommand, ReplayError, Waiting,
 };
@@ -50,9 +51,9 @@ impl Machine {
         let lock = self.lock_of(parent);
         let _alone = lock.write().await;
         let kind = match command.action {
-            ReplayAction::BeginFile | ReplayAction::CreateFile { .. } => FileType::RegularFile,
-            ReplayAction::CreateDirectory => FileType::Directory,
-            ReplayAction::CreateLink => FileType::Symlink,
+            ReplayAction::BeginFile | ReplayAction::CreateFile { .. } => FileKind::File,
+            ReplayAction::CreateDirectory => FileKind::Directory,
+            ReplayAction::CreateLink => FileKind::Link,
             _ => {
                 let inode = self.look_up(by, parent, name, true, false).await?;
                 held.add(inode.ok_or(Errno::ENOENT)?);

@@ -2,15 +2,15 @@
 //! retried after a timeout. The [queue](crate::files::close_queue) orders them.
 
 use fuser::Errno;
+use znodefs_mount_core::files::policy::Trigger;
+use znodefs_mount_core::kernel::HandleNo;
+use znodefs_mount_core::locks::registry::Lock;
+use znodefs_mount_core::locks::table::LockKey;
 
 use crate::caller::Caller;
 use crate::failure::Result;
 use crate::files::FileHandle;
 use crate::files::close_queue::{Close, QueuedClose};
-use crate::files::policy::Trigger;
-use crate::kernel::HandleNo;
-use crate::locks::registry::Lock;
-use crate::locks::table::LockKey;
 use crate::ops::Filesystem;
 use crate::ops::names::fence_of;
 

@@ -5,8 +5,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::locks::holder::Holder;
-use crate::locks::registry::{Lock, LockId, LockKind, Registry};
+use znodefs_mount_core::locks::holder::Holder;
+use znodefs_mount_core::locks::registry::{Lock, LockId, LockKind, Registry};
+
 use crate::process::fence_files::read;
 
 /// Checks a lock against the line of `/proc/PID/stat` that its holder has saved.

@@ -1,0 +1,72 @@
+//! Decides which states and listings the metadata cache may keep, and whether they expire.
+
+use znodefs_wire::{Permissions, path};
+
+use super::ReplyCache;
+use crate::cache::Moment;
+use crate::cache::metadata_cache::Follows;
+use crate::znode::Znode;
+
+impl ReplyCache {
+    /// Empties the metadata cache because the mount's watch was lost or reports other changes than
+    /// before.
+    pub fn reset_metadata(&mut self) {
+        self.metadata.restart();
+        self.journal.interrupt();
+        self.attributes_asked = None;
+    }
+
+    /// Records that watch events for ACLs were requested, and empties the metadata cache: the ACLs
+    /// cached so far may have changed without an event.
+    pub fn attribute_events_requested(&mut self) -> Moment {
+        self.reset_metadata();
+        *self.attributes_asked.insert(self.moment())
+    }
+
+    /// Records that the server has granted the watch events for ACLs that were requested at
+    /// `asked`.
+    pub fn attribute_events_granted(&mut self, asked: Moment) {
+        self.metadata.has_all_events |= self.attributes_asked == Some(asked);
+    }
+
+    /// Caches the state of a znode that was requested at a moment, unless it has changed since.
+    pub fn keep_state(&mut self, asked: Moment, path: &str, znode: &mut Znode, follows: Follows) {
+        let is_readable = self.identities.rights(&znode.acl).owner.intersects(Permissions::READ);
+        if !is_readable || znode.is_ambiguous() {
+            self.metadata.forget(path);
+        } else if self.may_cache_metadata(path) && self.may_keep(asked, path) {
+            self.metadata.keep(path, znode, follows, self.now);
+        }
+    }
+
+    /// Caches a znode that this mount has created. Prefers the state in the echo, if any, which has
+    /// the ACL as the server has stored it.
+    pub fn keep_created(&mut self, as_of: Moment, path: &str, znode: &Znode) {
+        let mut state = self.metadata.kind(path).unwrap_or(znode).clone();
+        // A `create` makes the connection follow the new znode only if its data is null.
+        let is_null = znode.null_data == Some(true);
+        let follows = if is_null { Follows::ParentAndZnode } else { Follows::Parent };
+        self.keep_state(as_of, path, &mut state, follows);
+        if is_null {
+            self.keep_names(as_of, path, &[], 0);
+        }
+    }
+
+    /// Caches a listing that was requested at `asked`, unless the directory was deleted since.
+    pub fn keep_names(&mut self, asked: Moment, path: &str, names: &[String], cversion: i32) {
+        if self.may_cache_metadata(path) && self.journal.has_survived(asked, path) {
+            self.metadata.keep_names(path, names, cversion);
+        }
+    }
+
+    /// Returns a state for stat(2) while no server answers.
+    pub fn last_known(&self, znode: &str) -> Option<&Znode> {
+        self.metadata.last_known(znode)
+    }
+
+    /// Returns whether a znode's metadata may be cached. Below `/zookeeper`, markers and quota
+    /// statistics change without watch events.
+    fn may_cache_metadata(&self, znode: &str) -> bool {
+        self.is_caching && !(self.is_whole_tree && path::is_within(znode, "/zookeeper"))
+    }
+}

@@ -1,0 +1,9 @@
+//! Open files: their state ([`open_file`]) with its buffered [`changes`], and when these are committed
+//! ([`policy`]). The other modules keep the records for `@status/problems`.
+
+pub mod changes;
+pub mod incomplete;
+pub mod losses;
+pub mod open_file;
+pub mod policy;
+pub mod rewrites;

@@ -1,0 +1,23 @@
+//! The mount's state machines: no FUSE, tasks, sockets, clocks or `/proc`. A step takes facts, and
+//! returns what to do. `znodefs-mount` awaits, locks once for a step, and carries the result out.
+//!
+//! Start with [`view`]. `mount/README.md` shows the layers of the modules.
+
+#![allow(missing_docs, reason = "used only in this repository")]
+
+pub mod cache;
+pub mod events;
+pub mod files;
+pub mod kernel;
+pub mod limit;
+pub mod locks;
+pub mod metadata;
+pub mod naming;
+pub mod prefetch;
+pub mod process;
+pub mod rename;
+pub mod replay;
+pub mod stale;
+pub mod state;
+pub mod view;
+pub mod znode;

@@ -1,0 +1,76 @@
+//! The one place that tells whether a znode is absent without asking a server. The kernel gets no
+//! cacheable negative dentries, since it would keep using one after a remote creation until the
+//! dentry is expired.
+
+use std::ffi::OsStr;
+
+use znodefs_wire::path;
+
+use super::KernelView;
+use crate::cache::Moment;
+use crate::events::announced::Child;
+use crate::kernel::InodeNo;
+use crate::naming::{self, FileName};
+
+/// What a caller accepts as proof that a znode is absent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// The znode was deleted locally or not found, and no watch event has reported it since.
+    Reply,
+    /// The cached listing of the directory is current, and lacks the znode.
+    Listing,
+    /// The znode is not announced, and no change of it waits for replay. Apache ZooKeeper does not
+    /// report a znode that the mount may not read, so a creation may still fail.
+    Events,
+}
+
+impl KernelView {
+    pub fn is_absent(&mut self, znode: &str, proof: Proof) -> bool {
+        // An announced znode may exist without any watch event, if the mount may not read it.
+        if self.announced().child(znode).is_some() {
+            return false;
+        }
+        let replies = &mut self.replies;
+        match proof {
+            Proof::Reply => replies.absent.get(znode).is_some() && replies.lacks(znode),
+            Proof::Listing => replies.metadata.lacks(znode, replies.now),
+            Proof::Events => {
+                replies.is_caching
+                    && !self.attributes.has_hidden_sibling(znode)
+                    && self.announced().missed_of(znode).is_none()
+                    && self.announced().lacks(znode)
+                    && !self.changes().is_pending(znode)
+                    && self.inodes.at_path(znode).next().is_none()
+                    && !self.echoes.is_undecided(znode)
+            }
+        }
+    }
+
+    /// Caches that a lookup requested at `asked` has found no znode, unless a watch event has come
+    /// since.
+    pub fn keep_absence(&mut self, asked: Moment, parent: InodeNo, name: &OsStr) {
+        let Some(directory) = self.inodes.get(parent).filter(|inode| inode.is_live()) else {
+            return;
+        };
+        let Ok(FileName::Znode(name)) = naming::parse(name, directory.is_root()) else { return };
+        let znode = path::join(&directory.path, &name);
+        self.replies.keep_absent(asked, &znode);
+    }
+
+    /// Handles fsync(2) of a directory by dropping cached absences, unless the server reports every
+    /// creation. A znode that the mount may not read could have been created without an event.
+    pub fn doubt_absences(&mut self, directory: &str) {
+        if !self.replies.has_all_events() {
+            self.replies.absent.clear();
+            self.replies.metadata.outdate(directory);
+        }
+    }
+
+    /// Records that the servers have refused to create a znode because it exists.
+    pub fn found_existing(&mut self, znode: &str) {
+        self.replies.absent.pop(znode);
+        if self.is_absent(znode, Proof::Events) {
+            self.announcer.announced.mark_announced(znode, Child::default());
+        }
+    }
+}

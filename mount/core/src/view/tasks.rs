@@ -1,0 +1,149 @@
+//! Schedules the work for remote changes that takes too long for a reply to the kernel. The
+//! replayer requests one task at a time.
+
+use std::sync::Arc;
+
+use znodefs_wire::Zxid;
+
+use super::{KernelView, StatusWatch};
+use crate::events::remote_changes::ReplayBatch;
+use crate::kernel::InodeNo;
+
+/// A task of the replayer.
+#[derive(Debug)]
+pub enum Task {
+    /// Replay these changes.
+    Replay(ReplayBatch),
+    /// Announce in `@status/state` that the session's state has changed.
+    Status,
+    /// Ask the server for watch events about ACLs and unreadable children.
+    RequestAttributeEvents,
+    /// Compare the announced state with the servers.
+    Compare,
+    /// List the children of this directory.
+    Survey(Arc<str>),
+    /// Call [`invalidate_more`](super::invalidation::Caches::invalidate_more) until it is done.
+    Invalidate,
+    /// Expire the stale dentries in this directory.
+    ExpireNames(InodeNo),
+    /// Follow the directory into which a transaction has moved a file.
+    Locate(String, Zxid),
+    /// Replay changes for [`aliases`](super::aliases).
+    Relay,
+    /// Find out whether the znodes that ACLs have hidden in this directory still exist.
+    CheckUnreadable(Box<str>),
+}
+
+/// The kinds of tasks that can be started.
+#[derive(Clone, Copy, Debug)]
+pub struct TaskCapacity {
+    /// Whether another replay may start.
+    pub replays: bool,
+    /// Whether another survey may start.
+    pub surveys: bool,
+}
+
+impl KernelView {
+    /// Returns the next task that can be started. `batch_max` limits the number of changes in a
+    /// batch.
+    pub fn next_task(&mut self, batch_max: usize, capacity: TaskCapacity) -> Option<Task> {
+        if std::mem::take(&mut self.attributes.is_wanted) {
+            return Some(Task::RequestAttributeEvents);
+        }
+        if let Some(directory) = self.effects.expiring.next() {
+            return Some(Task::ExpireNames(directory));
+        }
+        if let Some((file, moved)) = self.effects.unfollowed.pop() {
+            return Some(Task::Locate(file, moved));
+        }
+        if self.relays.needs_task() {
+            return Some(Task::Relay);
+        }
+        if let Some(directory) = self.attributes.to_relist.pop_first() {
+            return Some(Task::CheckUnreadable(directory));
+        }
+        if self.status == StatusWatch::Due {
+            self.status = StatusWatch::Current;
+            return Some(Task::Status);
+        }
+
+        if self.outdated.needs_task() {
+            return Some(Task::Invalidate);
+        }
+        // Compare only after the invalidation: with a stale dentry, the kernel would send no
+        // `LOOKUP` for the helper.
+        if !self.outdated.is_pending() && self.announcer.take_comparison() {
+            return Some(Task::Compare);
+        }
+
+        if capacity.replays
+            && let Some(batch) = self.announcer.changes.take(batch_max)
+        {
+            return Some(Task::Replay(batch));
+        }
+        // Surveys wait until the comparison has found the missed changes.
+        if capacity.surveys && self.announced().missed().is_none() {
+            return self.announcer.announced.next_unsurveyed().map(Task::Survey);
+        }
+        None
+    }
+
+    /// Returns how many remote changes have not reached the kernel yet. All changes missed in an
+    /// outage count as one until the comparison finds them.
+    pub(super) fn backlog(&self) -> usize {
+        let missed = usize::from(self.announced().missed().is_some());
+        self.changes().len().max(self.effects.expiring.directories()) + missed
+    }
+
+    /// Returns the dentries of a directory to expire now. `None` ends [`Task::ExpireNames`].
+    pub fn take_expiring(&mut self, directory: InodeNo) -> Option<Vec<String>> {
+        let names = self.effects.expiring.take(directory);
+        if names.is_none() {
+            self.renames.old_dentries.invalidated(directory, self.replies.now);
+        }
+        names
+    }
+
+    /// Returns whether the kernel may still use a stale dentry in a directory.
+    pub fn is_expiring(&self, directory: InodeNo) -> bool {
+        self.effects.expiring.has(directory)
+    }
+
+    /// Returns the next znodes that programs may have seen although they are not announced: their
+    /// events are still to be replayed, or were lost with the connection. Call this until the
+    /// cursor is `None` again.
+    pub fn unreported(&self, cursor: &mut Option<Arc<str>>) -> Vec<Arc<str>> {
+        let slice = self.inodes.slice(cursor, 4 * self.budget().slice());
+        let held = slice.into_iter().filter_map(|number| self.inodes.get(number));
+        let held = held.filter(|inode| inode.is_accessed && inode.is_live() && !inode.is_root());
+        let mut seen: Vec<_> = held.map(|inode| inode.path.clone()).collect();
+        if cursor.is_none() {
+            seen.extend(self.changes().within("/"));
+            seen.extend(self.changes().renames().map(|rename| rename.to.clone()));
+            seen.extend(self.announced().seen().iter().cloned());
+        }
+        seen.retain(|znode| self.announced().child(znode).is_none());
+        seen
+    }
+
+    /// Records that a program has opened a directory.
+    pub fn directory_opened(&mut self, directory: InodeNo) {
+        self.outdated.opened(directory);
+        if let Some(inode) = self.inodes.get(directory) {
+            self.announcer.announced.opened(&inode.path, self.replies.now);
+        }
+    }
+
+    /// Records that a program has closed a directory.
+    pub fn directory_closed(&mut self, directory: InodeNo) {
+        self.outdated.closed(directory);
+        if let Some(inode) = self.inodes.get(directory) {
+            self.announcer.announced.closed(&inode.path, self.replies.now);
+        }
+    }
+
+    /// Returns whether a program may be about to watch a directory that it has listed.
+    pub fn is_being_entered(&self, directory: &str) -> bool {
+        self.announced().is_being_entered(directory, self.replies.now)
+    }
+}
