@@ -1,6 +1,5 @@
-//! What the kernel and the mount know about the tree, and how long that is valid: inodes, values
-//! and listings. [`view`] is the state machine, and most other modules are its tables. [`Cache`]
-//! shares it and executes its effects.
+//! Shares the [`KernelView`] between tasks and executes its effects. [`reader`] and [`prefetch`]
+//! fill it from the servers.
 
 pub(crate) mod prefetch;
 pub(crate) mod reader;
@@ -70,20 +69,26 @@ impl DerefMut for LockedView<'_> {
 
 impl Drop for LockedView<'_> {
     fn drop(&mut self) {
-        if std::mem::take(&mut self.inodes.has_closed_removed)
-            || !self.inodes.removed_files.is_empty()
-        {
-            self.cache.file_removed.notify_one();
-        }
         // Unlock the view before the effects are executed.
-        let effects = self.guard.take().map(|mut view| view.effects.take()).unwrap_or_default();
+        let effects = self.guard.take().map(|mut view| view.take_effects()).unwrap_or_default();
         for effect in effects {
             match effect {
+                ViewEffect::Prune => self.cache.file_removed.notify_one(),
                 ViewEffect::Wake => self.cache.wake_replayer(),
                 ViewEffect::Sweep => self.cache.sweep_due.notify_one(),
                 ViewEffect::Forget(what) => self.cache.forget(what),
             }
         }
+    }
+}
+
+struct LockedInodes<'a>(MutexGuard<'a, KernelView>);
+
+impl Deref for LockedInodes<'_> {
+    type Target = InodeTable;
+
+    fn deref(&self) -> &InodeTable {
+        self.0.inodes()
     }
 }
 
@@ -97,7 +102,7 @@ pub(crate) struct Arrival<'a> {
 
 impl Drop for Arrival<'_> {
     fn drop(&mut self) {
-        if self.cache.view.lock().announcer.changes.end_arrival(self.begun) {
+        if self.cache.view.lock().end_arrival(self.begun) {
             self.cache.wake_replayer();
         }
     }
@@ -158,34 +163,32 @@ impl Cache {
     #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn lock(&self) -> LockedView<'_> {
         let mut view = self.view.lock();
-        view.replies.now = self.clock.now();
+        view.set_time(self.clock.now());
         LockedView { cache: self, guard: Some(view) }
     }
 
     /// Locks the view to read its inodes.
     #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn inodes(&self) -> impl Deref<Target = InodeTable> {
-        MutexGuard::map(self.view.lock(), |view| &mut view.inodes)
+        LockedInodes(self.view.lock())
     }
 
     #[cfg_attr(debug_assertions, track_caller)]
     fn replies(&self) -> MappedMutexGuard<'_, ReplyCache> {
-        let mut replies = MutexGuard::map(self.view.lock(), |view| &mut view.replies);
-        replies.now = self.clock.now();
-        replies
+        MutexGuard::map(self.view.lock(), |view| view.replies_at(self.clock.now()))
     }
 
     #[cfg(test)]
     pub(crate) fn announcer(
         &self,
     ) -> MappedMutexGuard<'_, znodefs_mount_core::events::announcer::Announcer> {
-        MutexGuard::map(self.view.lock(), |view| &mut view.announcer)
+        MutexGuard::map(self.view.lock(), KernelView::announcer_mut)
     }
 
     /// Records a reply of the server, which proves that all watch events of earlier transactions
     /// have arrived.
     pub(crate) fn reply_arrived(&self) {
-        self.replies().metadata.confirm();
+        self.replies().reply_arrived();
     }
 
     /// Records that the server does not filter the mount's watch.
@@ -205,11 +208,9 @@ impl Cache {
         self.replies().known_value(inode, needs_acl)
     }
 
-    /// Returns the cached state of a znode, but only if the server sends watch events for all
-    /// changes, including those of ACLs.
+    /// See [`ReplyCache::reported_state`].
     pub(crate) fn reported_state(&self, znode: &str) -> Option<Znode> {
-        let ReplyCache { metadata, now, .. } = &mut *self.replies();
-        metadata.has_all_events.then(|| metadata.state(znode, *now).cloned())?
+        self.replies().reported_state(znode).cloned()
     }
 
     /// Sets the kernel, and starts queueing remote changes for replay. A second call keeps the
@@ -226,7 +227,7 @@ impl Cache {
     /// Enables caching, here and in the kernel. The kernel must be ready for FUSE notifications.
     pub(crate) fn start_caching(&self) {
         if self.kernel().is_some() {
-            self.replies().is_caching = true;
+            self.replies().start_caching();
         }
     }
 
@@ -249,25 +250,25 @@ impl Cache {
     pub(crate) async fn extend(&self, number: InodeNo, value: &[u8]) {
         let Some((kernel, last)) = self.kernel().zip(value.last()) else { return };
         kernel.extend(number, value.len() as u64, *last).await;
-        self.view.lock().inodes.extended(number, value.len());
+        self.view.lock().extended(number, value.len());
     }
 
     /// Records a truncation, which lowers `i_size` even if it is never committed.
     pub(crate) fn truncated(&self, number: InodeNo, length: usize) {
-        self.view.lock().inodes.truncated(number, length);
+        self.view.lock().truncated(number, length);
     }
 
     /// Returns the current moment. Take it before a request, to decide later whether the reply may
     /// be cached.
     #[cfg_attr(debug_assertions, track_caller)]
     pub(crate) fn moment(&self) -> Moment {
-        self.view.lock().replies().moment()
+        self.view.lock().moment()
     }
 
     /// Holds back the replay of later remote renames until the result is dropped. Call this before
     /// sending a local change, and drop the result while the view is unlocked.
     pub(crate) fn begin_arrival(&self) -> Arrival<'_> {
-        Arrival { cache: self, begun: self.view.lock().announcer.changes.begin_arrival() }
+        Arrival { cache: self, begun: self.view.lock().begin_arrival() }
     }
 
     #[cfg_attr(debug_assertions, track_caller)]
@@ -349,7 +350,7 @@ impl Cache {
 
     /// Returns the inodes of the files that have lost their znode since the last call.
     pub(crate) fn take_removed_files(&self) -> BTreeSet<InodeNo> {
-        std::mem::take(&mut self.view.lock().inodes.removed_files)
+        self.view.lock().take_removed_files()
     }
 
     /// Waits until [`KernelView::next_task`] may have a task.

@@ -1,6 +1,6 @@
 //! The kernel's view of the tree: what the kernel knows, how long it may cache it, and which remote
 //! changes inotify has not reported yet. A state machine without I/O, clock or locks:
-//! [`KernelView::step`] takes what the servers send, [`Effects::take`] returns what the
+//! [`KernelView::step`] takes what the servers send, [`KernelView::take_effects`] returns what the
 //! kernel must forget at once, and [`KernelView::next_task`] returns work that takes longer.
 //!
 //! The view owns all of this state, so that a single step can check a reply against all reported
@@ -34,6 +34,7 @@ use znodefs_file_view::names;
 use znodefs_wire::filter::Description;
 use znodefs_wire::{Request, SessionState, Stat, WatchedEvent, Zxid, path};
 
+use crate::cache::Moment;
 use crate::cache::directory_times::DirectoryTimes;
 use crate::cache::inode_table::{Inode, InodeTable};
 use crate::cache::replies::ReplyCache;
@@ -140,6 +141,28 @@ impl KernelView {
             status: StatusWatch::Unseen,
             is_announcing: false,
         }
+    }
+
+    /// Sets the time of the monotonic clock for the next steps.
+    pub fn set_time(&mut self, now: Duration) {
+        self.replies.now = now;
+    }
+
+    /// Returns the cached replies at a time, for steps that concern no inode.
+    pub fn replies_at(&mut self, now: Duration) -> &mut ReplyCache {
+        self.set_time(now);
+        &mut self.replies
+    }
+
+    /// Returns the current moment. Take it before a request, to decide later whether the reply may
+    /// be cached.
+    pub fn moment(&self) -> Moment {
+        self.replies.moment()
+    }
+
+    #[cfg(feature = "harness")]
+    pub fn announcer_mut(&mut self) -> &mut Announcer {
+        &mut self.announcer
     }
 
     pub fn inodes(&self) -> &InodeTable {
@@ -329,6 +352,12 @@ impl KernelView {
     pub fn description(&self, znode: &str) -> Option<&Description> {
         let description = self.described.get(znode)?;
         self.announced().missed_of(znode).is_none().then_some(description)
+    }
+
+    /// Returns whether watch events about a znode may have been lost, and no comparison has made up
+    /// for that yet.
+    pub fn has_missed_events(&self, znode: &str) -> bool {
+        self.announced().missed_of(znode).is_some()
     }
 
     /// Records that the watch has reported everything up to a transaction.

@@ -1,10 +1,7 @@
 //! Requests znodes before the kernel asks for them. A program that *walks* through one entry after
 //! another (`ls -l`, `find`, `grep -r`, `cat */status`) would otherwise wait for the servers each
 //! time. The replies go into the usual caches, so a wrong guess only costs requests.
-//!
-//! The submodules decide, without I/O: [`walk`] recognizes walks and says how much to request,
-//! [`plan`] says what, by name or in [`inode_order`], and [`trails`] finds the attributes that
-//! expire together.
+//! [`znodefs_mount_core::prefetch`] decides what to request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,7 +14,7 @@ use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::cache::listing::{EntryKind, Item};
 use znodefs_mount_core::kernel::{NO_THREAD, ThreadId};
 use znodefs_mount_core::prefetch::inode_order::{InodeOrder, SORTED_BY_FTS};
-use znodefs_mount_core::prefetch::plan::{self, Need, is_missing, is_worth_listing};
+use znodefs_mount_core::prefetch::plan::{self, Need, is_worth_listing};
 use znodefs_mount_core::prefetch::trails::Trails;
 use znodefs_mount_core::prefetch::walk::{WalkId, Walks};
 use znodefs_mount_core::znode::{Shape, Znode};
@@ -100,8 +97,8 @@ impl Prefetcher {
         thread: ThreadId,
         znode: &str,
     ) -> Option<Waiting<()>> {
-        let is_directory = self.reader.cache.replies().metadata.entry(znode)?.is_directory;
-        self.access(thread, if is_directory { Need::Directory } else { Need::Attributes }, znode)
+        let need = Need::of_lookup(&self.reader.cache.replies(), znode)?;
+        self.access(thread, need, znode)
     }
 
     /// Records that a program reads a file or a link. Returns a prefetch task to spawn.
@@ -122,8 +119,7 @@ impl Prefetcher {
     /// Records an access. Returns a prefetch task if the znode is not cached and belongs to a walk.
     fn access(self: &Arc<Self>, thread: ThreadId, need: Need, znode: &str) -> Option<Waiting<()>> {
         let replies = self.reader.cache.replies();
-        let is_missing = is_missing(&replies, need, znode);
-        let walk = self.walks.lock().access(thread, need, znode, is_missing, replies.now)?;
+        let walk = self.walks.lock().accessed(thread, need, znode, &replies)?;
         Some(Box::pin(self.clone().run(walk, need, znode.into())))
     }
 
@@ -165,7 +161,7 @@ impl Prefetcher {
 
     /// Fetches the names and file types in a directory, unless they are cached or too many.
     async fn list(&self, directory: &str) -> Result<()> {
-        if !is_worth_listing(&self.reader.cache.replies().metadata, directory) {
+        if !is_worth_listing(&self.reader.cache.replies(), directory) {
             return Ok(());
         }
         let (names, _) = self.reader.names(directory).await?;

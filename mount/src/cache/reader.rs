@@ -2,12 +2,11 @@
 //! servers, whose replies it caches.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use znodefs::client::Operations;
 use znodefs::{Stat, path};
 use znodefs_mount_core::cache::inode_table::Replacement;
-use znodefs_mount_core::cache::metadata_cache::Follows;
+use znodefs_mount_core::cache::replies::Reading;
 use znodefs_mount_core::limit::Limit;
 use znodefs_mount_core::stale::last_known::Read;
 use znodefs_mount_core::view::absence::Proof;
@@ -20,16 +19,6 @@ use crate::tree::{NO_WATCH, Tree};
 /// From this many names on, a cached listing is revalidated with the directory's stat before it is
 /// requested again.
 const LARGE: Limit = Limit::new(256, 2);
-
-/// Why the names of a directory are needed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reading {
-    First,
-    /// The kernel rereads an unchanged listing that it was allowed to cache, so the age of the ACL
-    /// does not matter. It has evicted the pages, or has stopped caching this directory: that
-    /// happens for good if a partly cached listing is invalidated.
-    Again,
-}
 
 #[derive(Clone)]
 pub(crate) struct Reader {
@@ -48,7 +37,7 @@ impl Reader {
         let (granted, asked) = {
             let mut view = self.cache.lock();
             let Some(granted) = self.tree.request_attribute_events() else { return };
-            (granted, view.replies.attribute_events_requested())
+            (granted, view.attribute_events_requested())
         };
         if granted.await.is_ok() {
             self.cache.replies().attribute_events_granted(asked);
@@ -58,16 +47,14 @@ impl Reader {
     /// Returns the present state of a znode if that needs no request.
     pub(super) fn cached(&self, path: &str) -> Option<Znode> {
         let replies = &mut *self.cache.replies();
-        // Without watch events for ACLs, a cached ACL is recent but may not be current.
-        let is_current = replies.metadata.has_all_events || !self.tree.options().fresh;
-        let state = replies.metadata.state(path, replies.now)?;
-        (is_current && self.tree.may_skip(Read::Acl, path)).then(|| state.clone())
+        let state = replies.current_state(path, self.tree.options().fresh)?;
+        self.tree.may_skip(Read::Acl, path).then(|| state.clone())
     }
 
     /// Returns whether the cached listing of a znode's directory is complete and lacks the znode.
     /// Waits for a listing in flight.
     pub(super) async fn lacks(&self, znode: &str) -> bool {
-        if self.cache.replies().metadata.entry(znode).is_some() {
+        if self.cache.replies().last_state(znode).is_some() {
             return false;
         }
         let _listing_lock = self.listing_lock(path::parent(znode).unwrap_or(znode)).await;
@@ -99,12 +86,9 @@ impl Reader {
     /// The sign is that one transaction has changed both the value (mzxid) and the children of the
     /// directory (pzxid). Call this before storing `found` in an inode.
     pub(crate) async fn notice_replacement(&self, znode: &str, found: &Stat) {
-        let possible_replacement =
-            || self.cache.lock().replacements().possible_replacement(znode, found);
-        let are_renames_reported = || {
-            self.tree.service().is_filtered()
-                && self.cache.lock().announced().missed_of(znode).is_none()
-        };
+        let possible_replacement = || self.cache.lock().possible_replacement(znode, found);
+        let are_renames_reported =
+            || self.tree.service().is_filtered() && !self.cache.lock().has_missed_events(znode);
         if possible_replacement().is_some()
             && !are_renames_reported()
             && self.tree.is_connected()
@@ -114,9 +98,7 @@ impl Reader {
             && let Some(replacement) = possible_replacement()
             && replacement.zxid == directory.stat.pzxid
         {
-            let mut view = self.cache.lock();
-            view.replacements().replace(znode, replacement);
-            view.limit_retired(znode);
+            self.cache.lock().file_replaced(znode, replacement);
         }
     }
 
@@ -132,27 +114,24 @@ impl Reader {
         {
             let zxid = found.stat.czxid;
             let replacement = Replacement { zxid, keeps_znode: false, is_proven: false };
-            let mut view = self.cache.lock();
-            view.replacements().replace(znode, replacement);
-            view.limit_retired(znode);
+            self.cache.lock().file_replaced(znode, replacement);
         }
     }
 
     /// Like [`Reader::fetch`], always with a request.
     pub(crate) async fn request(&self, path: &str, known: Option<&Znode>) -> Result<Option<Znode>> {
         let asked = self.cache.moment();
-        let last = self.cache.replies().metadata.entry(path).map(|entry| entry.znode.clone());
+        let last = self.cache.replies().last_state(path).cloned();
         let newest = known
             .into_iter()
             .chain(&last)
             .max_by_key(|znode| (znode.stat.mzxid, znode.stat.aversion));
         let mut found = self.tree.fetch(path, newest).await;
-        match &mut found {
-            Ok(Some(znode)) => {
-                self.cache.replies().keep_state(asked, path, znode, Follows::ParentAndZnode)
-            }
-            _ => self.cache.replies().metadata.forget(path),
-        }
+        self.cache.replies().state_fetched(
+            asked,
+            path,
+            found.as_mut().ok().and_then(Option::as_mut),
+        );
         found
     }
 
@@ -169,9 +148,7 @@ impl Reader {
     ) -> Result<(Vec<String>, Stat)> {
         let cached = || {
             let replies = &mut *self.cache.replies();
-            // With a time of zero, no cached ACL counts as expired.
-            let now = if reading == Reading::Again { Duration::ZERO } else { replies.now };
-            let known = replies.metadata.names(directory, now)?;
+            let known = replies.names(directory, reading)?;
             self.tree.may_skip(Read::Children, directory).then_some(known)
         };
         if let Some(known) = cached() {
@@ -179,7 +156,7 @@ impl Reader {
         }
 
         let _listing_lock = self.listing_lock(directory).await;
-        let listed = self.cache.replies().metadata.listed(directory);
+        let listed = self.cache.replies().listed(directory);
         if listed.is_some_and(|names| reading == Reading::Again || names >= LARGE.get()) {
             self.fetch(directory, None).await?;
         }
@@ -197,7 +174,7 @@ impl Reader {
 
     /// Like [`Reader::names`], for a change that must not miss a child. The order may be any.
     pub(crate) async fn names_exactly(&self, directory: &str) -> Result<(Vec<String>, Stat)> {
-        if self.cache.replies().metadata.has_all_events {
+        if self.cache.replies().has_all_events() {
             return self.names(directory).await;
         }
         Ok(self.tree.get_children(directory, NO_WATCH).await?)
@@ -211,9 +188,9 @@ impl Reader {
     ) -> Result<Vec<Option<Znode>>> {
         let _listing_lock = self.listing_lock(directory).await;
         let asked = self.cache.moment();
-        let is_followed = self.cache.replies().metadata.listed(directory).is_some();
+        let is_followed = self.cache.replies().listed(directory).is_some();
         let cached = |path: &String| {
-            let known = self.cache.replies().metadata.kind(path).cloned()?;
+            let known = self.cache.replies().kind(path).cloned()?;
             self.tree.may_skip(Read::Acl, path).then_some(known)
         };
         let mut kinds: Vec<_> = znodes.iter().map(cached).collect();
@@ -225,7 +202,7 @@ impl Reader {
         for ((path, kind), found) in paths.into_iter().zip(unknown).zip(found) {
             *kind = found;
             if is_followed && let Some(znode) = kind {
-                self.cache.replies().keep_state(asked, path, znode, Follows::Parent);
+                self.cache.replies().kind_fetched(asked, path, znode);
             }
         }
         Ok(kinds)

@@ -52,7 +52,7 @@ impl Committer {
         files.sort_by_key(|file| (file.last_change(), file.opening.time));
         for file in &files {
             let is_write_only = !file.state().mode().read;
-            self.cache.lock().replacements().file_opened(file.inode, Zxid::ZERO, is_write_only);
+            self.cache.lock().file_opened(file.inode, Zxid::ZERO, is_write_only);
             if let Some(mark) = &mut *file.lock_mark() {
                 share(&mut mark.fence);
             }

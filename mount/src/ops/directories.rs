@@ -8,6 +8,7 @@ use fuser::{Errno, FileType};
 use serde::{Deserialize, Serialize};
 use znodefs::{ErrorCode, path};
 use znodefs_mount_core::cache::listing::{DirectoryListing, EntryKind, Item};
+use znodefs_mount_core::cache::replies::Reading;
 use znodefs_mount_core::cache::{Dentry, Inode, Moment};
 use znodefs_mount_core::events::announced::KINDS_MAX;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo};
@@ -17,7 +18,7 @@ use znodefs_mount_core::znode::Shape;
 
 use crate::cache::Cache;
 use crate::cache::prefetch::Prefetcher;
-use crate::cache::reader::{Reader, Reading};
+use crate::cache::reader::Reader;
 use crate::failure::{Result, Unless};
 use crate::files::handles::Handles;
 use crate::kernel::file_type;

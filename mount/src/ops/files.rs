@@ -53,14 +53,14 @@ pub(super) struct PendingOpen<'a> {
 
 impl PendingOpen<'_> {
     pub(super) fn begin(fs: &Filesystem, inode: InodeNo) -> PendingOpen<'_> {
-        fs.cache.lock().replacements().count_pending_open(inode, 1);
+        fs.cache.lock().count_pending_open(inode, 1);
         PendingOpen { fs, inode }
     }
 }
 
 impl Drop for PendingOpen<'_> {
     fn drop(&mut self) {
-        self.fs.cache.lock().replacements().count_pending_open(self.inode, -1);
+        self.fs.cache.lock().count_pending_open(self.inode, -1);
     }
 }
 
@@ -393,14 +393,14 @@ pub(super) fn add(fs: &Filesystem, inode: &Inode, mut file: OpenFile) -> Opened 
         fs.cache.truncated(inode.number, 0);
     }
 
-    fs.cache.lock().replacements().file_opened(inode.number, inode.existed_at(), !mode.read);
+    fs.cache.lock().file_opened(inode.number, inode.existed_at(), !mode.read);
     Opened { handle: fs.files.insert(inode.number, file), is_stream, needs_flush }
 }
 
 /// Tells the view that a handle from [`add`] is gone. Call this after the handle's last commit.
 pub(crate) fn closed(fs: &Filesystem, file: &FileHandle) {
     let is_write_only = !file.state().mode().read;
-    fs.cache.lock().replacements().file_closed(file.inode, is_write_only);
+    fs.cache.lock().file_closed(file.inode, is_write_only);
 }
 
 /// Records the stat of a value that a program reads, so that others see the same length.

@@ -19,6 +19,7 @@ use crate::kernel::InodeNo;
 use crate::limit::Limit;
 use crate::metadata::permission::ProvedIdentities;
 use crate::znode::Content;
+pub use states::Reading;
 
 /// The number of absent znodes to remember.
 const ABSENT_MAX: Limit = Limit::new(8192, 1);
@@ -73,6 +74,10 @@ impl ReplyCache {
     /// Returns the current moment, to check the validity of replies to requests sent now.
     pub fn moment(&self) -> Moment {
         self.journal.now()
+    }
+
+    pub fn start_caching(&mut self) {
+        self.is_caching = true;
     }
 
     /// Returns whether caching is enabled.

@@ -40,6 +40,14 @@ pub enum Need {
     Target,
 }
 
+impl Need {
+    /// Returns what a walk needs of the neighbors of a znode that it has looked up, if that is cached.
+    pub fn of_lookup(replies: &ReplyCache, znode: &str) -> Option<Need> {
+        let is_directory = replies.metadata.entry(znode)?.is_directory;
+        Some(if is_directory { Need::Directory } else { Need::Attributes })
+    }
+}
+
 /// The znodes that a walk visits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Scope {
@@ -60,7 +68,8 @@ impl Scope {
 }
 
 /// Returns whether a directory has a few children, and its listing is not cached.
-pub fn is_worth_listing(metadata: &MetadataCache, directory: &str) -> bool {
+pub fn is_worth_listing(replies: &ReplyCache, directory: &str) -> bool {
+    let metadata = &replies.metadata;
     let children =
         metadata.entry(directory).map_or(0, |entry| entry.znode.stat.num_children as usize);
     (1..=CHILDREN_MAX.get()).contains(&children) && metadata.listed(directory).is_none()
@@ -86,7 +95,7 @@ fn missing_bytes(replies: &ReplyCache, need: Need, znode: &str) -> Option<usize>
                 values.has(znode, *now, if is_current { Duration::MAX } else { AGE_MAX });
             (length <= VALUE_LENGTH_MAX && !is_cached).then(|| ZNODE_BYTES + length)
         }
-        Need::Directory if is_worth_listing(metadata, znode) => {
+        Need::Directory if is_worth_listing(replies, znode) => {
             Some(ZNODE_BYTES * (1 + entry.znode.stat.num_children as usize))
         }
         _ => (!is_current).then_some(ZNODE_BYTES),

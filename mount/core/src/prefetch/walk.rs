@@ -10,7 +10,7 @@ use lru::LruCache;
 use znodefs_wire::path::{self, ancestry};
 
 use super::inode_order::{InodeOrder, Progress};
-use super::plan::{Need, Scope, missing};
+use super::plan::{Need, Scope, is_missing, missing};
 use crate::cache::metadata_cache::Entry;
 use crate::cache::replies::ReplyCache;
 use crate::kernel::ThreadId;
@@ -185,8 +185,20 @@ impl Walks {
         self.orders.truncate(ORDERS_MAX);
     }
 
+    /// Records that a thread needs something of a znode. Returns the walk to prefetch for, if that is
+    /// not cached.
+    pub fn accessed(
+        &mut self,
+        thread: ThreadId,
+        need: Need,
+        znode: &str,
+        replies: &ReplyCache,
+    ) -> Option<WalkId> {
+        self.access(thread, need, znode, is_missing(replies, need, znode), replies.now)
+    }
+
     /// Records an access to a znode. Returns the ID of a walk whose prefetch task must be started.
-    pub fn access(
+    fn access(
         &mut self,
         thread: ThreadId,
         need: Need,

@@ -10,6 +10,7 @@ use znodefs_wire::filter::EventDetail;
 use znodefs_wire::{Acl, Stat, Zxid, path};
 
 use super::KernelView;
+use crate::cache::Moment;
 use crate::cache::inode_table::Knowledge;
 use crate::cache::replies::ReplyCache;
 use crate::events::announcer::Announcer;
@@ -138,6 +139,11 @@ impl KernelView {
     pub fn want_attribute_events(&mut self) {
         self.attributes.is_wanted = true;
         self.effects.wake();
+    }
+
+    /// Records that watch events for ACLs were requested, and returns the moment of that request.
+    pub fn attribute_events_requested(&mut self) -> Moment {
+        self.replies.attribute_events_requested()
     }
 
     /// Processes the event for a changed ACL.

@@ -9,6 +9,7 @@ use super::KernelView;
 use super::aliases::Relayed;
 use crate::cache::metadata_cache::Follows;
 use crate::cache::{Dentry, Inode, Moment};
+use crate::events::remote_changes::ChangeNo;
 use crate::kernel::InodeNo;
 use crate::rename::NewStats;
 use crate::znode::{Content, Shape, Znode};
@@ -74,6 +75,26 @@ impl KernelView {
             }
             Outcome::AnsweredFromMemory => replies.journal.interrupt(),
         }
+    }
+
+    /// Holds back the replay of later remote renames, until a local change has its inode.
+    pub fn begin_arrival(&mut self) -> ChangeNo {
+        self.announcer.changes.begin_arrival()
+    }
+
+    /// Returns whether a replay has waited for this arrival.
+    pub fn end_arrival(&mut self, begun: ChangeNo) -> bool {
+        self.announcer.changes.end_arrival(begun)
+    }
+
+    /// Records that the kernel's `i_size` is at least `length`.
+    pub fn extended(&mut self, number: InodeNo, length: usize) {
+        self.inodes.extended(number, length);
+    }
+
+    /// Records a truncation, which lowers `i_size` even if it is never committed.
+    pub fn truncated(&mut self, number: InodeNo, length: usize) {
+        self.inodes.truncated(number, length);
     }
 
     /// Records a local creation and counts its lookup. Also returns the moment as of which the

@@ -2,6 +2,7 @@
 
 use znodefs_wire::Zxid;
 
+use super::KernelView;
 use crate::cache::Inode;
 use crate::cache::expiring::Expiring;
 use crate::kernel::{Forget, InodeNo};
@@ -15,6 +16,8 @@ pub enum ViewEffect {
     Wake,
     /// Wake the task that makes [sweeps](super::sweeps).
     Sweep,
+    /// Wake the task that makes the kernel evict removed files.
+    Prune,
 }
 
 #[derive(Default)]
@@ -27,12 +30,19 @@ pub struct Effects {
     pub(super) unfollowed: Vec<(String, Zxid)>,
 }
 
-impl Effects {
-    /// Returns the actions to take at once, in their order.
-    pub fn take(&mut self) -> Vec<ViewEffect> {
-        std::mem::take(&mut self.immediate)
+impl KernelView {
+    /// Returns the actions that the steps so far require at once, in their order.
+    pub fn take_effects(&mut self) -> Vec<ViewEffect> {
+        let mut effects = std::mem::take(&mut self.effects.immediate);
+        let has_closed_removed = std::mem::take(&mut self.inodes.has_closed_removed);
+        if has_closed_removed || !self.inodes.removed_files.is_empty() {
+            effects.insert(0, ViewEffect::Prune);
+        }
+        effects
     }
+}
 
+impl Effects {
     pub(super) fn wake(&mut self) {
         self.immediate.push(ViewEffect::Wake);
     }

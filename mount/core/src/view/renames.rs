@@ -112,8 +112,7 @@ impl KernelView {
             if replaces {
                 let is_proven = self.renames.proofs.verdicts.contains_key(&rename.zxid)
                     && self.announced().missed_of(&rename.to).is_none();
-                self.replacements().replace_target(&rename, is_proven);
-                self.limit_retired(&rename.to);
+                self.replace_target(&rename, is_proven);
             }
             self.move_inodes(&rename);
             // A rename that is not queued gets no replay, so its record ends here.

@@ -2,28 +2,15 @@
 
 use znodefs_wire::{SessionId, Stat, Zxid};
 
-use super::{Effects, KernelView};
+use super::KernelView;
 use crate::cache::Inode;
-use crate::cache::inode_table::{InodeTable, Replacement};
-use crate::cache::replies::ReplyCache;
+use crate::cache::inode_table::Replacement;
 use crate::events::announced::AnnouncedKind;
 use crate::events::rename_detector::Rename;
 use crate::kernel::InodeNo;
 use crate::znode::{Shape, Znode};
 
-/// The parts of the view that keep a replaced file for the programs that have it open.
-pub struct Replacements<'a> {
-    inodes: &'a mut InodeTable,
-    replies: &'a mut ReplyCache,
-    effects: &'a mut Effects,
-}
-
 impl KernelView {
-    pub fn replacements(&mut self) -> Replacements<'_> {
-        let KernelView { inodes, replies, effects, .. } = self;
-        Replacements { inodes, replies, effects }
-    }
-
     /// Returns whether a znode is known to be a directory, a symbolic link or ephemeral. If a
     /// rename replaces such a znode, its deletion is replayed separately.
     pub(super) fn is_special(&self, znode: &str) -> bool {
@@ -57,9 +44,7 @@ impl KernelView {
         };
         self.inodes.linked_at(znode).filter(is_replaced).map(Inode::czxid).max()
     }
-}
 
-impl Replacements<'_> {
     /// Counts a new file handle, which has seen the znode as of the zxid `found`.
     pub fn file_opened(&mut self, number: InodeNo, found: Zxid, is_write_only: bool) {
         self.inodes.count_open(number, found, is_write_only);
@@ -85,9 +70,25 @@ impl Replacements<'_> {
         }
     }
 
+    /// Returns the replacement that would have happened if a rename had written the newer value
+    /// `found`, provided that it would retire an inode.
+    pub fn possible_replacement(&self, znode: &str, found: &Stat) -> Option<Replacement> {
+        let replacement = Replacement { zxid: found.mzxid, keeps_znode: true, is_proven: false };
+        let is_retired = |inode: &Inode| {
+            inode.is(found) && inode.existed_at() < found.mzxid && inode.is_retired_by(replacement)
+        };
+        self.inodes.at_path(znode).any(is_retired).then_some(replacement)
+    }
+
+    /// Records that a remote rename has replaced the file at a path.
+    pub fn file_replaced(&mut self, znode: &str, replacement: Replacement) {
+        self.retire_replaced(znode, replacement);
+        self.limit_retired(znode);
+    }
+
     /// Applies a remote rename onto a znode. Inodes that it retires keep the old value, and their
     /// dentries expire.
-    pub fn replace(&mut self, znode: &str, replacement: Replacement) {
+    fn retire_replaced(&mut self, znode: &str, replacement: Replacement) {
         for inode in self.inodes.replace(znode, replacement) {
             let last = self.replies.values.peek(znode);
             let old = last
@@ -101,12 +102,12 @@ impl Replacements<'_> {
         }
     }
 
-    /// Like [`Self::replace`]. If programs know the source's inode, it takes the target's dentry
+    /// Like [`Self::file_replaced`]. If programs know the source's inode, it takes the target's dentry
     /// even if the target is not open: after `mv log log.1`, logtail2 expects the old inode number
     /// at `log.1`.
     pub(super) fn replace_target(&mut self, rename: &Rename, is_proven: bool) {
         let Rename { zxid, keeps_target: keeps_znode, .. } = *rename;
-        self.replace(&rename.to, Replacement { zxid, keeps_znode, is_proven });
+        self.retire_replaced(&rename.to, Replacement { zxid, keeps_znode, is_proven });
         let is_known =
             is_proven && self.inodes.at_path(&rename.from).any(|inode| inode.is_accessed);
         let has_kept_name = |inode: &&Inode| {
@@ -117,15 +118,6 @@ impl Replacements<'_> {
             self.inodes.retire_unopened(inode.number);
             self.effects.expire_name_of(&inode);
         }
-    }
-
-    /// Returns the replacement that would have happened if a rename had written the newer value
-    /// `found`, provided that it would retire an inode.
-    pub fn possible_replacement(&self, znode: &str, found: &Stat) -> Option<Replacement> {
-        let replacement = Replacement { zxid: found.mzxid, keeps_znode: true, is_proven: false };
-        let is_retired = |inode: &Inode| {
-            inode.is(found) && inode.existed_at() < found.mzxid && inode.is_retired_by(replacement)
-        };
-        self.inodes.at_path(znode).any(is_retired).then_some(replacement)
+        self.limit_retired(&rename.to);
     }
 }

@@ -1,6 +1,7 @@
 //! Schedules the work for remote changes that takes too long for a reply to the kernel. The
 //! replayer requests one task at a time.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use znodefs_wire::Zxid;
@@ -102,6 +103,11 @@ impl KernelView {
             self.renames.old_dentries.invalidated(directory, self.replies.now);
         }
         names
+    }
+
+    /// Returns the inodes of the files that have lost their znode since the last call.
+    pub fn take_removed_files(&mut self) -> BTreeSet<InodeNo> {
+        std::mem::take(&mut self.inodes.removed_files)
     }
 
     /// Returns whether the kernel may still use a stale dentry in a directory.

@@ -34,7 +34,7 @@ fn report(view: &mut KernelView, event_type: EventType, path: &str, zxid: i64) -
     let (zxid, state) = (Some(Zxid(zxid)), KeeperState::SYNC_CONNECTED);
     let event = WatchedEvent { zxid, event_type, state, path: path.into() };
     view.step(ViewInput::Reported { event: &event, answered: Zxid::ZERO });
-    view.effects.take()
+    view.take_effects()
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_lost_connection_makes_everything_invalid() {
     let asked = view.replies.moment();
     let state = SessionState::Suspended;
     view.step(ViewInput::Session { state, answered: Zxid(2) });
-    let effects = view.effects.take();
+    let effects = view.take_effects();
     let expected = [Forget::Listing(directory), Forget::Attributes(file)];
     for forgotten in expected {
         assert!(effects.contains(&ViewEffect::Forget(forgotten)), "{forgotten:?}: {effects:?}");

@@ -1,13 +1,79 @@
 //! Decides which states and listings the metadata cache may keep, and whether they expire.
 
-use znodefs_wire::{Permissions, path};
+use std::time::Duration;
+
+use znodefs_wire::{Permissions, Stat, path};
 
 use super::ReplyCache;
 use crate::cache::Moment;
 use crate::cache::metadata_cache::Follows;
 use crate::znode::Znode;
 
+/// Why the names of a directory are needed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Reading {
+    First,
+    /// The kernel rereads an unchanged listing that it was allowed to cache, so the age of the ACL
+    /// does not matter. It has evicted the pages, or has stopped caching this directory: that
+    /// happens for good if a partly cached listing is invalidated.
+    Again,
+}
+
 impl ReplyCache {
+    /// Returns the state of a znode if that needs no request. With `needs_current_acl`, the server
+    /// must report changes of ACLs: otherwise a cached one is only recent.
+    pub fn current_state(&mut self, path: &str, needs_current_acl: bool) -> Option<&Znode> {
+        let is_current = self.metadata.has_all_events || !needs_current_acl;
+        self.metadata.state(path, self.now).filter(|_| is_current)
+    }
+
+    /// Returns the cached state of a znode, but only if the server sends watch events for all
+    /// changes, including those of ACLs.
+    pub fn reported_state(&mut self, path: &str) -> Option<&Znode> {
+        if self.metadata.has_all_events { self.metadata.state(path, self.now) } else { None }
+    }
+
+    /// Returns the cached state of a znode, even if it has expired.
+    pub fn last_state(&self, path: &str) -> Option<&Znode> {
+        self.metadata.entry(path).map(|entry| &entry.znode)
+    }
+
+    /// Returns a cached state that is good enough to tell a file from a directory.
+    pub fn kind(&mut self, path: &str) -> Option<&Znode> {
+        self.metadata.kind(path)
+    }
+
+    /// Returns the cached children of a directory in the order of their names, and its stat.
+    pub fn names(&mut self, directory: &str, reading: Reading) -> Option<(Vec<String>, Stat)> {
+        // With a time of zero, no cached ACL counts as expired.
+        let now = if reading == Reading::Again { Duration::ZERO } else { self.now };
+        self.metadata.names(directory, now)
+    }
+
+    /// Returns how many names the cached listing of a directory has, even if it has expired.
+    pub fn listed(&self, directory: &str) -> Option<usize> {
+        self.metadata.listed(directory)
+    }
+
+    /// Records a reply of the server, which proves that all watch events of earlier transactions
+    /// have arrived.
+    pub fn reply_arrived(&mut self) {
+        self.metadata.confirm();
+    }
+
+    /// Records the reply to a request for a znode's state. `None` is an absence or a failure.
+    pub fn state_fetched(&mut self, asked: Moment, path: &str, found: Option<&mut Znode>) {
+        match found {
+            Some(znode) => self.keep_state(asked, path, znode, Follows::ParentAndZnode),
+            None => self.metadata.forget(path),
+        }
+    }
+
+    /// Like [`ReplyCache::state_fetched`] for an entry of a listing, which the watch does not follow.
+    pub fn kind_fetched(&mut self, asked: Moment, path: &str, znode: &mut Znode) {
+        self.keep_state(asked, path, znode, Follows::Parent);
+    }
+
     /// Empties the metadata cache because the mount's watch was lost or reports other changes than
     /// before.
     pub fn reset_metadata(&mut self) {

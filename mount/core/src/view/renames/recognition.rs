@@ -28,8 +28,7 @@ impl KernelView {
                 if self.renames.proofs.verdicts.get(&zxid) == Some(&true) {
                     let is_proven = self.announced().missed_of(&directory).is_none();
                     let replacement = Replacement { zxid, keeps_znode: true, is_proven };
-                    self.replacements().replace(&directory, replacement);
-                    self.limit_retired(&directory);
+                    self.file_replaced(&directory, replacement);
                 }
                 false
             }
