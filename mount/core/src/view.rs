@@ -13,6 +13,7 @@ mod agreement;
 pub mod aliases;
 pub mod attributes;
 pub mod calls;
+pub mod comparison;
 pub mod effects;
 pub mod invalidation;
 mod lookups;

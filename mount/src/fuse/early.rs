@@ -53,7 +53,7 @@ impl Router {
         // report the existing entries of the directories that the blocked calls enter as new. The
         // wait has a deadline: if the comparison's queue is full, it waits for those calls in turn.
         let limit = fs.tree.now() + COMPARISON_LIMIT;
-        while fs.cache.lock().announced().missed().is_some() && fs.tree.now() < limit {
+        while fs.cache.lock().missed().is_some() && fs.tree.now() < limit {
             fs.tree.sleep(RETRY_PAUSE).await;
         }
         self.waiters.is_early.store(false, Ordering::Release);

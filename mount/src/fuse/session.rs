@@ -358,7 +358,7 @@ fn created_paths(request: &Request<'_>) -> Vec<String> {
 /// Subscribes the filtered watch of a new connection to the announced directories and to the znodes
 /// of held locks.
 pub(crate) fn follow_again(filesystem: &Filesystem) {
-    let mut znodes = filesystem.cache.lock().announced().directories();
+    let mut znodes = filesystem.cache.lock().announced_directories();
     znodes.extend(filesystem.locks.watched_paths());
     // The call has sent the request, and its reply is not needed.
     drop(filesystem.tree.follow(&znodes));

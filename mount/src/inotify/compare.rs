@@ -15,7 +15,7 @@ use znodefs::client::Operations;
 use znodefs::{Stat, Zxid, path};
 use znodefs_mount_core::events::announced::{AnnouncedKind, Child, KINDS_MAX};
 use znodefs_mount_core::limit::Limit;
-use znodefs_mount_core::view::KernelView;
+use znodefs_mount_core::view::comparison::DirectoryQuestions;
 use znodefs_mount_core::view::replays::ReplayProgress;
 
 use super::replayer::Replayer;
@@ -27,10 +27,6 @@ const DIRECTORIES_AT_ONCE: Limit = Limit::new(8, 1);
 
 /// The number of znodes to compare at once.
 const COMPARED_AT_ONCE: Limit = Limit::new(1024, 2);
-
-/// From this many children on, the server is asked which ones have changed, instead of for the stat
-/// of each.
-const LARGE: Limit = Limit::new(64, 2);
 
 /// A comparison first waits for this multiple of its first request's latency, up to `DELAY_MAX`.
 /// After an election all mounts reconnect at once, and the requests of programs go first.
@@ -50,7 +46,7 @@ impl Replayer {
     /// Compares the announced state with the servers. Returns false if more changes were missed
     /// meanwhile.
     pub(crate) async fn compare(self: &Arc<Self>) -> Result<bool> {
-        let Some(missed) = self.cache.lock().announced().missed() else { return Ok(true) };
+        let Some(missed) = self.cache.lock().missed() else { return Ok(true) };
         let reported_up_to = missed.reported_up_to;
 
         let begun = self.tree.now();
@@ -61,7 +57,7 @@ impl Replayer {
         }
         // Skip the delay if the request has waited through an outage: its latency then says nothing
         // about the load.
-        if was_connected && self.cache.lock().announced().missed() == Some(missed) {
+        if was_connected && self.cache.lock().missed() == Some(missed) {
             self.tree.sleep(DELAY_MAX.min((self.tree.now() - begun) * DELAY_FACTOR)).await;
         }
 
@@ -70,7 +66,7 @@ impl Replayer {
         for znode in self.unreported().await {
             self.hand_to_replay(&znode, reported_up_to).await;
         }
-        let directories = self.cache.lock().announced().directories();
+        let directories = self.cache.lock().announced_directories();
         for window in directories.chunks(COMPARED_AT_ONCE.get()) {
             self.compare_directories(window, reported_up_to).await?;
         }
@@ -134,8 +130,10 @@ impl Replayer {
             if stat == Stat::default()
                 && self.tree.exists(directory, NO_WATCH).await.unless(NoAuth)?.is_none()
             {
-                let mut view = self.cache.lock();
-                view.closed_directories().close_with_entries(directory, reported_up_to);
+                self.cache
+                    .lock()
+                    .closed_directories()
+                    .close_with_entries(directory, reported_up_to);
             } else if let Some(up_to) = closed_after.map(|after| after.min(reported_up_to)) {
                 let children = self.compare_names(directory, stat, up_to).await?;
                 self.compare_children(children, up_to).await?;
@@ -156,16 +154,15 @@ impl Replayer {
         stat: Stat,
         reported_up_to: Zxid,
     ) -> impl Future<Output = Result<Vec<(String, bool)>>> {
-        let reported = move || self.cache.lock().announced().names(directory);
-        let is_complete = self.cache.lock().announced().is_complete(directory);
-        let may_be_restored = self.cache.lock().announced().may_be_restored();
-        // With an older pzxid no child was created or deleted in the gap, unless the tree was
-        // restored.
-        let may_differ = stat.pzxid > reported_up_to || may_be_restored;
-        let list = move || (reported(), self.tree.get_children(directory, NO_WATCH));
-        let listing = may_differ.then(list);
-        let changed = (stat.num_children as usize >= LARGE.get() && !may_be_restored)
-            .then(|| self.tree.changed_children(directory, reported_up_to));
+        let DirectoryQuestions { is_complete, needs_listing, needs_changed_children } =
+            self.cache.lock().directory_probed(directory, &stat, reported_up_to);
+        let list = move || {
+            let reported = self.cache.lock().announced_names(directory);
+            (reported, self.tree.get_children(directory, NO_WATCH))
+        };
+        let listing = needs_listing.then(list);
+        let changed =
+            needs_changed_children.then(|| self.tree.changed_children(directory, reported_up_to));
 
         async move {
             let Some(is_complete) = is_complete else { return Ok(Vec::new()) };
@@ -192,7 +189,7 @@ impl Replayer {
                 }
             }
 
-            let names = children_to_compare(&self.cache.lock(), directory, listed, changed);
+            let names = self.cache.lock().children_to_compare(directory, listed, changed);
             Ok(names.iter().map(|name| (path::join(directory, name), is_complete)).collect())
         }
     }
@@ -208,11 +205,13 @@ impl Replayer {
             let paths: Vec<_> = window.iter().map(|(znode, _)| znode.as_str()).collect();
             let stats = self.tree.probe_all(&paths).await?;
             for ((znode, is_complete), stat) in window.iter().zip(stats) {
-                let reported = self.cache.lock().announced().child(znode);
-                // A queued change will alter the announced state, so compare again after its
-                // replay.
-                let is_pending = self.cache.lock().changes().is_pending(znode);
-                if is_pending || differs(reported, stat.as_ref(), reported_up_to, *is_complete) {
+                let is_due = self.cache.lock().child_probed(
+                    znode,
+                    stat.as_ref(),
+                    reported_up_to,
+                    *is_complete,
+                );
+                if is_due {
                     self.hand_to_replay(znode, reported_up_to).await;
                 }
             }
@@ -294,51 +293,7 @@ impl Replayer {
     /// lost, the next comparison finds them.
     pub(super) async fn check_unreadable(&self, directory: &str) {
         if let Ok((names, stat)) = self.tree.get_children(directory, NO_WATCH).await {
-            let view = &mut self.cache.lock();
-            view.queue_hidden_deletions(directory, &names, stat.pzxid);
+            self.cache.lock().queue_hidden_deletions(directory, &names, stat.pzxid);
         }
-    }
-}
-
-/// Returns the children of a directory that may differ from their announced state. `listed` is
-/// `None` if the set of names is unchanged, and `changed` is `None` if any child may have changed.
-fn children_to_compare(
-    view: &KernelView,
-    directory: &str,
-    listed: Option<BTreeSet<String>>,
-    changed: Option<BTreeSet<String>>,
-) -> Vec<String> {
-    let mut names = match changed {
-        Some(changed) if !view.changes().is_renamed(directory) => changed,
-        _ => return listed.map_or_else(|| view.announced().names(directory), Vec::from_iter),
-    };
-
-    names.extend(view.changes().names_in(directory).map(String::from));
-    let is_complete = view.announced().is_complete(directory) == Some(true);
-    names.retain(|name| match &listed {
-        Some(listed) => listed.contains(name),
-        None => !is_complete || view.announced().child(&path::join(directory, name)).is_some(),
-    });
-    names.into_iter().collect()
-}
-
-/// Returns whether a znode differs from its announced state.
-fn differs(
-    reported: Option<Child>,
-    now: Option<&Stat>,
-    reported_up_to: Zxid,
-    is_complete: bool,
-) -> bool {
-    match (reported, now) {
-        (Some(reported), Some(now)) => {
-            reported.was_replaced(now, reported_up_to)
-                || reported.was_set(now, reported_up_to)
-                || reported.kind == AnnouncedKind::File && now.num_children > 0
-        }
-        (Some(_), None) => true,
-        (None, Some(now)) => {
-            is_complete || now.czxid > reported_up_to || now.mzxid > reported_up_to
-        }
-        (None, None) => false,
     }
 }

@@ -9,14 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{OwnedRwLockWriteGuard, OwnedSemaphorePermit, RwLock, Semaphore};
+use znodefs::ErrorCode;
 use znodefs::client::Operations;
-use znodefs::{ErrorCode, Zxid, path};
-use znodefs_mount_core::events::echo::ZnodeChangeKind;
-use znodefs_mount_core::events::remote_changes::{ChangeNo, PendingChange, Replay, ReplayBatch};
+use znodefs_mount_core::events::remote_changes::{PendingChange, Replay, ReplayBatch};
 use znodefs_mount_core::kernel::{InodeNo, ReplayAction, ReplayCommand};
 use znodefs_mount_core::limit::Limit;
 use znodefs_mount_core::naming;
-use znodefs_mount_core::replay::case::Case;
+use znodefs_mount_core::replay::case::{Case, Reading};
 use znodefs_mount_core::replay::intents::Intents;
 use znodefs_mount_core::replay::plan;
 use znodefs_mount_core::view::replays::ReplayProgress;
@@ -43,16 +42,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The pause between two batches of a large invalidation, which lets other tasks run.
 const SLICE_PAUSE: Duration = Duration::from_millis(1);
-
-/// The maximum number of attempts if the kernel rejects a change.
-const ATTEMPTS_MAX: Limit = Limit::new(20, 2);
-
-/// The state of a znode, or its absence.
-struct Reading {
-    now: Option<Znode>,
-    /// `now` is at least as new as this zxid.
-    as_of: Zxid,
-}
 
 /// The two uses of a directory's dentries, which must not overlap. A sweep drops a negative dentry
 /// by its name. If the helper has just created and opened a file of that name, the kernel would
@@ -245,12 +234,14 @@ impl Replayer {
             let Ok(Ok(reading)) = state.await else { return false };
             let _replaying = self.replaying.read().await;
 
-            let role = self.cache.lock().changes().role(*number);
-            let mut case = self.case(znode, *number, *remote, &reading);
+            let (role, mut case) = {
+                let view = self.cache.lock();
+                (view.role(*number), Case::of(&view, znode, *number, *remote, &reading))
+            };
             let attempt = match role {
                 Replay::PartOfRename => Attempt::Done(()),
                 Replay::Rename(rename) => self.replay_rename(kernel, &rename, *number, case).await,
-                Replay::Alone if self.would_go_unwatched(&case) => return false,
+                Replay::Alone if case.would_go_unwatched(&self.cache.lock()) => return false,
                 Replay::Alone => {
                     case.former_shape = self.shape_after_rename(&case).await;
                     self.replay_one(kernel, &case).await
@@ -267,41 +258,9 @@ impl Replayer {
         true
     }
 
-    /// Collects what is known about a change. The znode must be read first, so that the watch
-    /// events of all changes in `reading` are already queued.
-    fn case<'a>(
-        &self,
-        znode: &'a str,
-        number: ChangeNo,
-        remote: PendingChange,
-        reading: &'a Reading,
-    ) -> Case<'a> {
-        let view = self.cache.lock();
-        let later = view.changes().later_changes(znode, number);
-        let has_later_znode =
-            |now: &Znode| view.inodes().at_path(znode).any(|inode| inode.czxid() > now.stat.czxid);
-        let now = reading.now.as_ref().filter(|now| !(later.is_deleted && has_later_znode(now)));
-        let as_of = reading.as_of.max(remote.zxid.unwrap_or(Zxid::ZERO));
-        Case { znode, remote, later, now, as_of, former_shape: None }
-    }
-
-    /// Returns whether a new directory must wait. `inotifywait -r` watches a directory after it has
-    /// listed it, and would never watch a subdirectory that is reported in between.
-    fn would_go_unwatched(&self, case: &Case<'_>) -> bool {
-        case.remote.last == Some(ZnodeChangeKind::Created)
-            && case.now.is_some_and(|now| now.shape(None).is_directory())
-            && path::parent(case.znode)
-                .is_some_and(|parent| self.cache.lock().is_being_entered(parent))
-    }
-
     /// Returns the type of a new znode that was renamed before the mount could ask.
     async fn shape_after_rename(&self, case: &Case<'_>) -> Option<Shape> {
-        let is_new = case.remote.last == Some(ZnodeChangeKind::Created);
-        let is_unknown = is_new && case.is_past() && !case.remote.is_changed && !case.later.is_set;
-        if !is_unknown {
-            return None;
-        }
-        let target = case.later.renamed_to.as_ref()?;
+        let target = case.renamed_unseen()?;
         let was_deleted = true;
         Some(self.state_to_replay(target, was_deleted).await.ok()??.shape(None))
     }

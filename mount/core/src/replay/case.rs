@@ -1,7 +1,7 @@
 //! Reduces what is known about a changed znode to a [`State`] of the policy. All comparisons of
 //! transactions are here. No I/O.
 
-use znodefs_wire::Zxid;
+use znodefs_wire::{Zxid, path};
 
 use super::policy::{
     Change, Data, Deletion, Difference, Holds, Known, NameEvent, State, Then, decide,
@@ -9,9 +9,18 @@ use super::policy::{
 use crate::cache::Inode;
 use crate::events::announced::{Announced, AnnouncedKind, Child};
 use crate::events::echo::ZnodeChangeKind::{Created, Deleted};
-use crate::events::remote_changes::{LaterChanges, PendingChange};
+use crate::events::remote_changes::{ChangeNo, LaterChanges, PendingChange};
+use crate::events::rename_detector::Rename;
 use crate::metadata::Metadata;
+use crate::view::KernelView;
 use crate::znode::{Shape, Znode};
+
+/// The state of a znode, or its absence.
+pub struct Reading {
+    pub now: Option<Znode>,
+    /// `now` is at least as new as this zxid.
+    pub as_of: Zxid,
+}
 
 /// A change with what is known about its znode.
 pub struct Case<'a> {
@@ -26,7 +35,55 @@ pub struct Case<'a> {
     pub former_shape: Option<Shape>,
 }
 
-impl Case<'_> {
+impl<'a> Case<'a> {
+    /// Collects what is known about a change. The znode must be read first, so that the watch
+    /// events of all changes in `reading` are already queued.
+    pub fn of(
+        view: &KernelView,
+        znode: &'a str,
+        number: ChangeNo,
+        remote: PendingChange,
+        reading: &'a Reading,
+    ) -> Case<'a> {
+        let later = view.changes().later_changes(znode, number);
+        let has_later_znode =
+            |now: &Znode| view.inodes().at_path(znode).any(|inode| inode.czxid() > now.stat.czxid);
+        let now = reading.now.as_ref().filter(|now| !(later.is_deleted && has_later_znode(now)));
+        let as_of = reading.as_of.max(remote.zxid.unwrap_or(Zxid::ZERO));
+        Case { znode, remote, later, now, as_of, former_shape: None }
+    }
+
+    /// Returns the change that a rename makes at its target. This case is that of its source.
+    pub fn of_target(
+        &self,
+        view: &KernelView,
+        rename: &'a Rename,
+        number: ChangeNo,
+        reading: &'a Reading,
+    ) -> Case<'a> {
+        let PendingChange { zxid, after, attempts, .. } = self.remote;
+        let set = PendingChange { is_changed: true, zxid, after, attempts, ..Default::default() };
+        let mut target = Case::of(view, &rename.to, number, set, reading);
+        target.later.replayed = None;
+        target
+    }
+
+    /// Returns whether a new directory must wait. `inotifywait -r` watches a directory after it has
+    /// listed it, and would never watch a subdirectory that is reported in between.
+    pub fn would_go_unwatched(&self, view: &KernelView) -> bool {
+        self.remote.last == Some(Created)
+            && self.now.is_some_and(|now| now.shape(None).is_directory())
+            && path::parent(self.znode).is_some_and(|parent| view.is_being_entered(parent))
+    }
+
+    /// Returns the target of a rename that has taken a new znode away before the mount could ask for
+    /// its type.
+    pub fn renamed_unseen(&self) -> Option<&str> {
+        let is_new = self.remote.last == Some(Created);
+        let is_unknown = is_new && self.is_past() && !self.remote.is_changed && !self.later.is_set;
+        self.later.renamed_to.as_deref().filter(|_| is_unknown)
+    }
+
     /// Returns whether later queued changes have deleted or recreated the znode, so that its
     /// present state says nothing about this change.
     pub fn is_past(&self) -> bool {

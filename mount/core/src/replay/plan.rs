@@ -304,6 +304,8 @@ pub struct RenamePlan {
     pub shape: Shape,
     pub step: ReplayStep,
     pub look_up_source: ReplayStep,
+    /// The inode that has moved with the rename.
+    pub moved: Option<InodeNo>,
 }
 
 /// Plans the replay of a rename. `target` is the case of its new path. With `closes`, a moved file
@@ -371,7 +373,13 @@ pub fn rename(view: &KernelView, rename: &Rename, target: &Case<'_>, closes: boo
     let action = ReplayAction::RenameFrom { directory: from.directory, name: from.name };
     let mut step = to.step(action, Intent::Arrive(rename.clone()));
     step.source = Some((from.parent, leaving));
-    RenamePlan { state: State::Renamed { course, target, closes }, shape, step, look_up_source }
+    RenamePlan {
+        moved: moved.map(|inode| inode.number),
+        state: State::Renamed { course, target, closes },
+        shape,
+        step,
+        look_up_source,
+    }
 }
 
 /// Returns the type of what a rename has moved, from the best evidence: the source's inode, the
@@ -420,6 +428,12 @@ pub fn revealed(view: &KernelView, directory: &str) -> Option<InodeNo> {
         .into_iter()
         .find(is_shown)
         .map(|inode| inode.number)
+}
+
+/// Like [`revealed`], and counts a lookup, so that the inode stays in the table.
+pub fn pin_revealed(view: &mut KernelView, directory: &str) -> Option<InodeNo> {
+    let number = revealed(view, directory)?;
+    view.look_up_again(number).map(|inode| inode.number)
 }
 
 /// Counts a lookup of a directory as if a program had made it. Returns the inode, and the step that

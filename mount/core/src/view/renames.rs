@@ -19,6 +19,7 @@ mod proofs;
 mod recognition;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -220,6 +221,14 @@ impl KernelView {
         }
     }
 
+    /// Begins the replay of a rename. Returns the directory that the kernel must hold for it.
+    pub fn begin_rename<'a>(&mut self, rename: &'a Rename) -> &'a str {
+        self.move_inodes(rename);
+        // An inode that moves needs the target's directory, to get its new dentry there.
+        let source = self.pending_renames().source_of(rename);
+        source.and(path::parent(&rename.to)).unwrap_or("/")
+    }
+
     /// Records that the helper has renamed the source inode to `to`. `None` means a directory that
     /// the kernel does not hold.
     pub fn arrive(&mut self, rename: &Rename, to: Option<Dentry>) {
@@ -266,5 +275,16 @@ impl KernelView {
                 self.caches().invalidate_names(&change);
             }
         }
+    }
+
+    /// Returns the paths of the renamed directories at and below `path` that the replay has left
+    /// without a dentry.
+    pub fn nameless_directories(&self, path: &str) -> Vec<Arc<str>> {
+        let held =
+            self.inodes.within(path).into_iter().filter_map(|number| self.inodes.get(number));
+        let nameless = held.filter(|inode| {
+            inode.shape.is_directory() && self.pending_renames().is_nameless(inode)
+        });
+        nameless.map(|inode| inode.path.clone()).collect()
     }
 }

@@ -3,9 +3,9 @@
 use znodefs_wire::Zxid;
 
 use super::KernelView;
-use crate::events::announced::{Child, Missed, Ticket};
+use crate::events::announced::{Child, Ticket};
 use crate::events::announcer::Replayed;
-use crate::events::remote_changes::{ChangeNo, PendingChange};
+use crate::events::remote_changes::{ChangeNo, PendingChange, Replay};
 use crate::kernel::InodeNo;
 use crate::znode::{Shape, Znode};
 
@@ -68,32 +68,13 @@ impl KernelView {
         }
     }
 
-    /// Queues a difference that a comparison has found. Returns false if the queue is full; retry
-    /// after the next replay.
-    pub fn difference_found(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
-        self.announcer.announced.found(znode, reported_up_to);
-        self.announcer.changes.queue_difference(znode, reported_up_to)
-    }
-
-    /// Records the end of a comparison. Returns false if more changes were missed meanwhile.
-    pub fn comparison_ended(&mut self, missed: Missed) -> bool {
-        self.announcer.announced.caught_up(missed)
+    /// Returns whether a queued change is replayed alone, or with a rename.
+    pub fn role(&self, number: ChangeNo) -> Replay {
+        self.changes().role(number)
     }
 
     /// Returns the deleted inodes at a path whose removal the caller must replay.
     pub fn take_displaced(&mut self, znode: &str) -> Vec<(InodeNo, Shape)> {
         self.inodes.take_displaced(znode)
-    }
-
-    /// Begins a survey and returns its ID, unless the kernel has forgotten the directory.
-    pub fn begin_survey(&mut self, directory: &str) -> Option<Ticket> {
-        self.announcer.announced.begin_survey(directory)
-    }
-
-    /// Records the names that a survey has found. Returns false if they are outdated.
-    pub fn surveyed(&mut self, path: &str, ticket: Ticket, names: &[String]) -> bool {
-        let is_current = self.announcer.announced.listed(path, ticket, names);
-        self.sweeper().check();
-        is_current
     }
 }

@@ -115,23 +115,6 @@ impl KernelView {
         self.effects.expiring.has(directory)
     }
 
-    /// Returns the next znodes that programs may have seen although they are not announced: their
-    /// events are still to be replayed, or were lost with the connection. Call this until the
-    /// cursor is `None` again.
-    pub fn unreported(&self, cursor: &mut Option<Arc<str>>) -> Vec<Arc<str>> {
-        let slice = self.inodes.slice(cursor, 4 * self.budget().slice());
-        let held = slice.into_iter().filter_map(|number| self.inodes.get(number));
-        let held = held.filter(|inode| inode.is_accessed && inode.is_live() && !inode.is_root());
-        let mut seen: Vec<_> = held.map(|inode| inode.path.clone()).collect();
-        if cursor.is_none() {
-            seen.extend(self.changes().within("/"));
-            seen.extend(self.changes().renames().map(|rename| rename.to.clone()));
-            seen.extend(self.announced().seen().iter().cloned());
-        }
-        seen.retain(|znode| self.announced().child(znode).is_none());
-        seen
-    }
-
     /// Records that a program has opened a directory.
     pub fn directory_opened(&mut self, directory: InodeNo) {
         self.outdated.opened(directory);

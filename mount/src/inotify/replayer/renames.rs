@@ -3,10 +3,9 @@
 use nix::errno::Errno;
 use znodefs::client::Operations;
 use znodefs::subtree::ancestry;
-use znodefs::{ErrorCode, Zxid, path};
-use znodefs_mount_core::cache::Inode;
+use znodefs::{ErrorCode, Zxid};
 use znodefs_mount_core::events::echo::ZnodeChangeKind;
-use znodefs_mount_core::events::remote_changes::{ChangeNo, PendingChange};
+use znodefs_mount_core::events::remote_changes::ChangeNo;
 use znodefs_mount_core::events::rename_detector::Rename;
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::limit::Limit;
@@ -14,10 +13,9 @@ use znodefs_mount_core::replay::case::Case;
 use znodefs_mount_core::replay::intents::OUTSIDE;
 use znodefs_mount_core::replay::plan::{self, RenamePlan};
 use znodefs_mount_core::replay::policy::{Step, decide};
-use znodefs_mount_core::view::calls::Outcome;
-use znodefs_mount_core::view::replays::ReplayProgress;
+use znodefs_mount_core::replay::progress::{self, ATTEMPTS_MAX};
 
-use super::{ATTEMPTS_MAX, RETRY_PAUSE, Replayer};
+use super::{RETRY_PAUSE, Replayer};
 use crate::failure::{Attempt, Result, Unless};
 use crate::kernel::{Kernel, ReplayError};
 
@@ -37,12 +35,9 @@ impl Pins<'_> {
     /// Pins a directory if it counts as accessed and the helper can reach it. Returns whether the
     /// directory is pinned or is the root.
     fn add_revealed(&mut self, directory: &str) -> bool {
-        let view = &mut self.replayer.cache.lock();
-        let inode = plan::revealed(view, directory).and_then(|number| view.look_up_again(number));
-        if let Some(inode) = &inode {
-            self.inodes.push(inode.number);
-        }
-        inode.is_some() || directory == "/"
+        let pinned = plan::pin_revealed(&mut self.replayer.cache.lock(), directory);
+        self.inodes.extend(pinned);
+        pinned.is_some() || directory == "/"
     }
 }
 
@@ -64,20 +59,13 @@ impl Replayer {
         number: ChangeNo,
         source: Case<'_>,
     ) -> Attempt {
-        self.cache.lock().move_inodes(rename);
-        let is_held = self.cache.lock().pending_renames().source_of(rename).is_some();
-        // An inode that moves needs the target's directory in the kernel, to get its new dentry
-        // there.
-        let directory = if is_held { path::parent(&rename.to).unwrap_or("/") } else { "/" };
+        let directory = self.cache.lock().begin_rename(rename);
         let Ok(_pins) = self.reveal(kernel, directory).await else { return Attempt::Retry };
 
         let Ok(reading) = self.read(&rename.to, !rename.keeps_target).await else {
             return Attempt::Retry;
         };
-        let PendingChange { zxid, after, attempts, .. } = source.remote;
-        let set = PendingChange { is_changed: true, zxid, after, attempts, ..Default::default() };
-        let mut target = self.case(&rename.to, number, set, &reading);
-        target.later.replayed = None;
+        let mut target = source.of_target(&self.cache.lock(), rename, number, &reading);
         let closes = self.tree.options().close_after_rename
             || target.now.is_some_and(|now| now.is_created_whole(rename.zxid));
 
@@ -94,13 +82,16 @@ impl Replayer {
 
         target.remote.last = steps.contains(&Step::Create).then_some(ZnodeChangeKind::Created);
         if steps.contains(&Step::Refresh) {
-            self.refresh(kernel, rename, moved, &target).await;
+            let steps = progress::target_replaced(&mut self.cache.lock(), rename, moved, &target);
+            for step in &steps {
+                self.execute_with_retries(kernel, step).await;
+            }
         } else if steps != [Step::Move] && self.replay_one(kernel, &target).await == Attempt::Retry
         {
             return Attempt::Retry;
         }
 
-        let nameless = self.cache.lock().pending_renames().nameless_directories(&rename.to);
+        let nameless = self.cache.lock().nameless_directories(&rename.to);
         for directory in nameless {
             // If an outage makes this fail, a program's next lookup gives the directory its dentry.
             let _ = self.reveal(kernel, &directory).await;
@@ -121,8 +112,7 @@ impl Replayer {
         let mut plans = 1..PLANS_MAX.get();
         loop {
             let plan = plan::rename(&self.cache.lock(), rename, target, closes);
-            let moved =
-                self.cache.lock().pending_renames().source_of(rename).map(|inode| inode.number);
+            let moved = plan.moved;
             let steps = decide(plan.state);
             if !steps.contains(&Step::Move) {
                 return (steps, moved);
@@ -131,36 +121,9 @@ impl Replayer {
                 return (steps, moved);
             };
             let is_forgotten = error == ReplayError::Refused(Errno::ENOENT);
-            if plan.shape.is_directory() && !is_forgotten || plans.next().is_none() {
+            if (plan.shape.is_directory() && !is_forgotten) || plans.next().is_none() {
                 return (decide(plan.state.refused()), moved);
             }
-        }
-    }
-
-    /// Executes [`Step::Refresh`]. `moved` is the inode of the rename's source.
-    async fn refresh(
-        &self,
-        kernel: &dyn Kernel,
-        rename: &Rename,
-        moved: Option<InodeNo>,
-        target: &Case<'_>,
-    ) {
-        let steps = {
-            let view = &mut self.cache.lock();
-            view.advance(ReplayProgress::Replaced(&rename.to, rename.zxid));
-            // Update the target's inodes first: the kernel takes `i_size` from the reply to the
-            // helper.
-            let is_older = |inode: &&Inode| {
-                rename.keeps_target && target.now.is_some_and(|now| inode.czxid() == now.stat.czxid)
-            };
-            let older = view.inodes().at_path(&rename.to).filter(is_older);
-            for number in older.map(|inode| inode.number).collect::<Vec<_>>() {
-                view.record(Outcome::Found(number, target.now.cloned()));
-            }
-            plan::refresh(view.inodes(), rename, moved)
-        };
-        for step in &steps {
-            self.execute_with_retries(kernel, step).await;
         }
     }
 
@@ -193,12 +156,7 @@ impl Replayer {
         if let Err(error) = &result {
             tracing::debug!(from = %rename.from, ?error, "the kernel has refused a rename");
         } else {
-            let mut view = self.cache.lock();
-            view.advance(ReplayProgress::ReplayedPast(source.znode, &source.remote, None));
-            if !rename.keeps_target {
-                let created = PendingChange { zxid: Some(rename.zxid), ..Default::default() };
-                view.advance(ReplayProgress::ReplayedPast(&rename.to, &created, Some(plan.shape)));
-            }
+            progress::renamed(&mut self.cache.lock(), rename, source, plan.shape);
         }
         result
     }

@@ -2,17 +2,14 @@
 
 use nix::errno::Errno;
 use znodefs::client::Operations;
-use znodefs_mount_core::events::announcer::Replayed;
-use znodefs_mount_core::events::echo::ZnodeChangeKind;
-use znodefs_mount_core::kernel::ReplayAction;
 use znodefs_mount_core::replay::case::Case;
 use znodefs_mount_core::replay::intents::{Intent, OUTSIDE, ReplayStep};
 use znodefs_mount_core::replay::plan;
-use znodefs_mount_core::view::KernelView;
+use znodefs_mount_core::replay::progress::{self, ATTEMPTS_MAX, Recovery, Removal, Unnamed};
 use znodefs_mount_core::view::replays::ReplayProgress;
-use znodefs_mount_core::znode::{Shape, Znode};
+use znodefs_mount_core::znode::Znode;
 
-use super::{ATTEMPTS_MAX, DentryUse, RETRY_PAUSE, Replayer};
+use super::{DentryUse, RETRY_PAUSE, Replayer};
 use crate::failure::Attempt;
 use crate::kernel::{Kernel, ReplayError};
 
@@ -41,14 +38,12 @@ impl Replayer {
 
     /// Replays a change: plans the helper's steps, executes them, and records what watchers now know.
     pub(super) async fn replay_one(&self, kernel: &dyn Kernel, case: &Case<'_>) -> Attempt {
-        let remote = &case.remote;
         let steps = plan::change(&self.cache.lock(), case);
 
-        // If the change begins with a deletion that no step reports, `remove_late` may have to.
-        let mut lacks_removal = remote.was_there;
+        let mut removal = Removal::of(case);
         for step in &steps {
             match self.execute_past_old_dentry(kernel, step, case).await {
-                Ok(()) => lacks_removal &= !step.removes_name(),
+                Ok(()) => removal = removal.after(step),
                 Err(ReplayError::Stopped) => return Attempt::Done(()),
                 Err(ReplayError::Lost) => return Attempt::Retry,
                 Err(ReplayError::Refused(error)) => {
@@ -59,8 +54,8 @@ impl Replayer {
             }
         }
 
-        record_replay(&mut self.cache.lock(), case, &steps);
-        if lacks_removal {
+        progress::steps_done(&mut self.cache.lock(), case, &steps);
+        if removal == Removal::Unreported {
             self.remove_late(kernel, case).await;
         }
         self.replay_unnamed(kernel, case).await;
@@ -76,33 +71,14 @@ impl Replayer {
         step: &ReplayStep,
         error: Errno,
     ) -> Attempt {
-        let Case { znode, remote, .. } = case;
-        let is_overtaken = self.cache.lock().changes().is_overtaken(znode);
-        // The kernel already has a newer state, or nothing to remove.
-        if is_overtaken || matches!(step.intent, Intent::Placeholder { .. }) {
-            return Attempt::Done(());
+        let recovery = progress::step_refused(&self.cache.lock(), case, step, error as i32);
+        if let Recovery::DropAndPlanAgain | Recovery::DropAndSkip = recovery {
+            tracing::debug!(znode = %case.znode, command = ?step.command, %error, "cannot replay a change");
+            kernel.drop_name(step.parent, &step.command.name).await;
         }
-
-        let creates = matches!(
-            step.command.action,
-            ReplayAction::BeginFile
-                | ReplayAction::CreateFile { .. }
-                | ReplayAction::CreateDirectory
-        );
-        match error {
-            // Since the plan was made, a program has looked up the new znode at this path.
-            Errno::EBUSY if !creates && remote.compared.is_some() && remote.attempts == 0 => {
-                Attempt::Retry
-            }
-            Errno::EBUSY | Errno::ENOENT if !creates => Attempt::Done(()),
-            _ => {
-                tracing::debug!(%znode, command = ?step.command, %error, "cannot replay a change");
-                kernel.drop_name(step.parent, &step.command.name).await;
-                // ESTALE: a local change of the file is pending, and may still fail.
-                let may_succeed = creates || error == Errno::ESTALE;
-                let has_attempts_left = (remote.attempts as usize + 1) < ATTEMPTS_MAX.get();
-                if may_succeed && has_attempts_left { Attempt::Retry } else { Attempt::Done(()) }
-            }
+        match recovery {
+            Recovery::PlanAgain | Recovery::DropAndPlanAgain => Attempt::Retry,
+            Recovery::Skip | Recovery::DropAndSkip => Attempt::Done(()),
         }
     }
 
@@ -152,26 +128,17 @@ impl Replayer {
 
     /// Replays a change for a znode's aliases, and for deleted inodes that have lost their dentry.
     async fn replay_unnamed(&self, kernel: &dyn Kernel, case: &Case<'_>) {
-        let Case { znode, remote, .. } = case;
-        let were_events_lost = self.cache.lock().announced().missed_of(znode).is_some();
-        let steps = plan::modify_aliases(&self.cache.lock(), case);
+        let Unnamed { steps, gone_before } = progress::unnamed(&self.cache.lock(), case);
         for step in &steps {
             // Failures are normal: the kernel evicts most aliases before the helper reaches them.
             let _ = self.execute(kernel, step).await;
         }
 
-        // The replay so far has missed inodes without a dentry, and those below a directory that
-        // was deleted in an outage.
-        if remote.was_there || were_events_lost {
-            let is_deleted = remote.last == Some(ZnodeChangeKind::Deleted);
-            let before = match remote.zxid {
-                Some(zxid) if is_deleted && !were_events_lost => zxid,
-                _ => case.gone_before(),
-            };
-            self.cache.lock().advance(ReplayProgress::Gone(znode, before));
-            self.remove_displaced_within(kernel, znode).await;
+        if let Some(before) = gone_before {
+            self.cache.lock().advance(ReplayProgress::Gone(case.znode, before));
+            self.remove_displaced_within(kernel, case.znode).await;
         } else {
-            self.remove_displaced(kernel, znode).await;
+            self.remove_displaced(kernel, case.znode).await;
         }
     }
 
@@ -182,12 +149,9 @@ impl Replayer {
         znode: &str,
         now: Option<&Znode>,
     ) {
-        let is_due = self.cache.lock().take_unannounced(znode);
-        if is_due && let Some(now) = now {
-            let steps = plan::attributes(&self.cache.lock(), znode, now);
-            for step in &steps {
-                self.execute_with_retries(kernel, step).await;
-            }
+        let steps = progress::take_attribute_steps(&mut self.cache.lock(), znode, now);
+        for step in &steps {
+            self.execute_with_retries(kernel, step).await;
         }
     }
 
@@ -220,37 +184,4 @@ impl Replayer {
             }
         }
     }
-}
-
-/// Records what programs know after the steps of a change.
-fn record_replay(view: &mut KernelView, case: &Case<'_>, steps: &[ReplayStep]) {
-    let appeared = steps.iter().find_map(|step| match step.intent {
-        Intent::Appear { shape, .. } | Intent::Placeholder { shape, appears: true, .. } => {
-            Some(shape).filter(Shape::is_name)
-        }
-        _ => None,
-    });
-    if case.is_past() {
-        return view.advance(ReplayProgress::ReplayedPast(case.znode, &case.remote, appeared));
-    }
-    // The znode is unreadable, not deleted. Without an inode both have no state, so keep the
-    // announced one.
-    if case.now.is_none() && steps.is_empty() && view.has_become_unreadable(case.znode) {
-        return;
-    }
-
-    // The creation of a directory does not report its data.
-    let has_value = steps.iter().any(|step| match step.intent {
-        Intent::Appear { shape, .. } | Intent::Modify { shape, .. } => !shape.is_directory(),
-        _ => false,
-    });
-    // The value may be that of a later change, whose close is still to be reported.
-    let has_value = has_value && !case.remote.omits_close;
-    let replayed = Replayed {
-        appeared,
-        has_value,
-        held: view.inodes().shown_shape(case.znode),
-        as_of: case.as_of,
-    };
-    view.advance(ReplayProgress::Replayed(case.znode, &case.remote, case.now, replayed));
 }

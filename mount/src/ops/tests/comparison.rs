@@ -680,7 +680,7 @@ async fn changes_of_a_hidden_file_that_the_queue_cannot_take_ask_for_a_compariso
         } else {
             view().acl_changed("/d/file", after);
         }
-        assert_eq!(view().announced().missed().map(|it| it.reported_up_to), Some(before));
+        assert_eq!(view().missed().map(|it| it.reported_up_to), Some(before));
     }
 }
 

@@ -95,7 +95,7 @@ impl ProbeSession {
         resumed: &Client,
         filesystem: &Filesystem,
     ) -> Result<Zxid, Error> {
-        let mut requested = filesystem.cache.lock().announced().directories();
+        let mut requested = filesystem.cache.lock().announced_directories();
         let mut followed = BTreeMap::new();
         let counts = |event: &WatchedEvent| {
             !filesystem.tree.is_marker_change(event)

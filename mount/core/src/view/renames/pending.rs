@@ -1,6 +1,5 @@
 //! Queries about remotely renamed inodes, between the watch event and the replay.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use znodefs_wire::{Stat, Zxid, path};
@@ -123,15 +122,6 @@ impl<'a> PendingRenames<'a> {
     pub fn is_misreported(self, inode: &Inode) -> bool {
         self.inodes.get(inode.number).is_some_and(|now| now.unreplayed_renames > 0)
             && !self.is_moving(inode)
-    }
-
-    /// Returns the paths of the renamed directories at and below `path` that the replay has left
-    /// without a dentry.
-    pub fn nameless_directories(self, path: &str) -> Vec<Arc<str>> {
-        let held =
-            self.inodes.within(path).into_iter().filter_map(|number| self.inodes.get(number));
-        let nameless = held.filter(|inode| inode.shape.is_directory() && self.is_nameless(inode));
-        nameless.map(|inode| inode.path.clone()).collect()
     }
 
     /// Returns whether watch events prove that a rename has moved this inode's znode, and not
