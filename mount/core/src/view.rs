@@ -16,7 +16,8 @@ pub mod calls;
 pub mod comparison;
 pub mod effects;
 pub mod invalidation;
-mod lookups;
+pub mod lookups;
+pub mod outage;
 pub mod renames;
 pub mod replaced;
 pub mod replays;
@@ -236,7 +237,7 @@ impl KernelView {
         described.reported(change);
         announcer.event_received(change, described.is_whole());
         if let Some((zxid, is_rename)) = change.zxid.zip(described.is_rename()) {
-            self.proofs().keep_verdict(zxid, is_rename);
+            self.keep_verdict(zxid, is_rename);
         }
     }
 
@@ -387,7 +388,7 @@ impl KernelView {
     pub fn forget(&mut self, number: InodeNo, lookups: u64, is_connected: bool) {
         for inode in self.inodes.forget(number, lookups) {
             self.replies.removed.remove(&inode.number);
-            self.proofs().needs_no_proof(inode.number);
+            self.needs_no_proof(inode.number);
             // `d` and `d@dir` share one announced state, which ends with the last of their inodes.
             let is_directory = |inode: &Inode| inode.shape.is_directory();
             if is_directory(&inode) && !self.inodes.at_path(&inode.path).any(is_directory) {
@@ -400,13 +401,6 @@ impl KernelView {
             }
         }
         self.sweeper().check();
-    }
-
-    /// Returns the last known inode of a name, even if the kernel has forgotten it during an
-    /// outage.
-    pub fn last_known(&self, parent: InodeNo, name: &str) -> Option<&Inode> {
-        let forgotten = || self.forgotten.get(&(parent, name.into()));
-        self.inodes.find(parent, name).or_else(forgotten)
     }
 
     /// Returns whether a name is neither listed nor reported because only mounts use it.

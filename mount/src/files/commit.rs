@@ -347,13 +347,10 @@ impl Committer {
         drop(self.renaming.write().await);
 
         let mut view = self.cache.lock();
-        view.move_late_inodes(&inode.path);
-        let is_same = |now: &Inode| now.is_in_place_of(inode) && now.is_live();
-        if view.inodes().get(file.inode).is_none_or(is_same) {
-            view.record(Outcome::Found(file.inode, None));
-            if !view.inodes().get(file.inode).is_some_and(|now| file.outlives(now)) {
-                return Err(gone(inode));
-            }
+        if view.commit_missed(inode)
+            && !view.inodes().get(file.inode).is_some_and(|now| file.outlives(now))
+        {
+            return Err(gone(inode));
         }
         Ok(())
     }
@@ -436,13 +433,7 @@ impl Committer {
     /// Returns whether the kernel's inotify events for a handle carry another name than its
     /// znode's, as after an open with a suffix or a remote rename.
     fn has_other_name(&self, file: &FileHandle) -> bool {
-        let view = self.cache.lock();
-        file.has_other_name.load(Ordering::Relaxed)
-            || view.inodes().is_retired(file.inode)
-            || view
-                .inodes()
-                .get(file.inode)
-                .is_some_and(|inode| view.pending_renames().is_misreported(inode))
+        file.has_other_name.load(Ordering::Relaxed) || self.cache.lock().is_misreported(file.inode)
     }
 
     /// Returns whether the file was locked through this open file, or created as `NAME@fd`.
@@ -556,10 +547,7 @@ impl Committer {
 
     /// Applies a commit to the in-memory content of a removed file, which all of its handles share.
     fn commit_removed(&self, file: &FileHandle, inode: &Inode, pending: Commit) {
-        let mut view = self.cache.lock();
-        let content = pending.apply(view.removed_content(inode.number));
-        view.keep_removed(inode, content.clone());
-        drop(view);
+        let content = self.cache.lock().removed_committed(inode, pending);
         for other in self.files.of(inode.number) {
             other.state().replace_detached(content.clone());
         }

@@ -12,6 +12,7 @@ use znodefs_mount_core::cache::ROOT;
 use znodefs_mount_core::files::open_file::OpenMode;
 use znodefs_mount_core::kernel::{Forget, HandleNo, InodeNo, NO_THREAD, RequestId};
 use znodefs_mount_core::naming::has_suffix;
+use znodefs_mount_core::view::outage::Memory;
 use znodefs_mount_core::view::sweeps::Sweeper;
 
 use super::call::{Answer, Call, Space};
@@ -33,7 +34,6 @@ use crate::ops::locking::{self, pitfalls};
 use crate::ops::rename::in_place::renew_ttl;
 use crate::ops::{Filesystem, attributes, create, lifetimes, lookup, remove, rename, xattr};
 use crate::tree::CallProgress;
-use crate::tree::outage::Memory;
 
 /// Routes each call to its handler, and keeps track of the pending calls.
 pub(crate) struct Router {

@@ -230,7 +230,7 @@ impl EventStream {
                 // rename, it is one.
                 if let Some(zxid) = event.zxid {
                     let is_rename = true;
-                    filesystem.cache.lock().proofs().keep_verdict(zxid, is_rename);
+                    filesystem.cache.lock().keep_verdict(zxid, is_rename);
                 }
                 return;
             }

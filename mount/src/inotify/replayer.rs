@@ -193,7 +193,7 @@ impl Replayer {
 
     /// Finishes the invalidation that a lost connection has begun.
     async fn invalidate_in_batches(&self) {
-        while self.cache.lock().caches().invalidate_more() {
+        while self.cache.lock().invalidate_more() {
             self.tree.sleep(SLICE_PAUSE).await;
         }
     }

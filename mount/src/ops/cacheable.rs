@@ -11,7 +11,6 @@ use znodefs_mount_core::cache::{Inode, Moment};
 use znodefs_mount_core::kernel::{Forget, HandleNo, InodeNo};
 use znodefs_mount_core::naming::has_suffix;
 use znodefs_mount_core::view::KernelView;
-use znodefs_mount_core::view::calls::Outcome;
 
 use super::directories::ListingValidity;
 use super::files::{self, Opened};
@@ -112,9 +111,7 @@ pub(crate) fn entry_validity(
     let Some(name) = name.to_str().filter(|name| !has_suffix(name)) else {
         return Validity::default();
     };
-    let becomes_file = |inode: &Inode| inode.shape.is_directory() && inode.znode.is_file_again();
     let may_keep = fs.estale_retries.allows_caching(number, fs.tree.now())
-        && !view.inodes().get(number).is_some_and(becomes_file)
         && !fs.tree.options().fresh
         && view.may_keep_name(asked, parent, name, number);
     if may_keep {
@@ -136,12 +133,13 @@ pub(crate) fn attributes_validity(
     asked: Moment,
     number: InodeNo,
 ) -> Duration {
-    let Some(inode) = view.inodes().get(number) else { return Duration::ZERO };
-    let may_keep = view.may_keep_attributes(asked, number)
-        && !fs.files.has_own_length(number, inode.length())
+    let Some((inode, validity)) = view.attributes_validity(asked, number) else {
+        return Duration::ZERO;
+    };
+    let may_keep = !fs.files.has_own_length(number, inode.length())
         && !fs.tree.options().fresh
         && fs.misses.of(inode).is_empty();
-    if may_keep { view.replies().acl_validity(&inode.path) } else { Duration::ZERO }
+    if may_keep { validity } else { Duration::ZERO }
 }
 
 /// `GETATTR`.
@@ -277,13 +275,9 @@ pub(crate) async fn opendir(
 ) -> Result<(HandleNo, ListingValidity)> {
     let open = async {
         let inode = fs.cache.inode(number)?;
-        if !fs.tree.is_connected()
-            && !lookup::has_seen_more(fs, fs.cache.lock().announced(), &inode)
-        {
-            // This open has asked no server, so a `GETATTR` after the reconnection must not reuse
-            // its attributes.
-            fs.cache.lock().record(Outcome::AnsweredFromMemory);
-        } else if fs.cache.lock().may_be_deleted(&inode.path) {
+        let is_from_memory = !fs.tree.is_connected()
+            && fs.cache.lock().open_in_memory(&inode, fs.tree.service().last_zxid());
+        if !is_from_memory && fs.cache.lock().may_be_deleted(&inode.path) {
             lookup::getattr(fs, number).await?;
         }
         crate::failure::require(inode.shape.is_directory(), Errno::ENOTDIR)?;

@@ -77,11 +77,7 @@ impl Listings {
     /// Returns the handle, and how the kernel may cache listings from now on.
     pub(super) fn open(&self, directory: &Inode) -> (HandleNo, ListingValidity) {
         self.tree.keep_readable(Read::Children, &directory.path);
-        let is_reported = {
-            let view = self.cache.lock();
-            let replies = view.replies();
-            replies.may_keep(replies.moment(), &directory.path) && view.is_reported(directory)
-        };
+        let is_reported = self.cache.lock().may_keep_listings(directory);
 
         // An outdated listing that another handle is still reading may enter the kernel's cache at
         // any time.
@@ -103,7 +99,7 @@ impl Listings {
     }
 
     fn is_stale(&self, taken: Moment, directory: &Inode) -> bool {
-        self.cache.lock().replies().is_listing_stale(taken, &directory.path)
+        self.cache.lock().is_listing_stale(taken, &directory.path)
     }
 
     /// Returns whether a handle passes an outdated listing to the kernel's cache.
@@ -196,7 +192,7 @@ impl Listings {
 
     async fn list(&self, open: &OpenDirectory, directory: &Inode) -> Result<DirectoryListing> {
         self.prefetcher.directory_read(&directory.path);
-        let is_unchanged = |taken| self.cache.lock().replies().may_keep(taken, &directory.path);
+        let is_unchanged = |taken| self.cache.lock().is_listing_current(taken, &directory.path);
         let is_repeated = open.is_kept && directory.listed.is_some_and(is_unchanged);
         let reading = if is_repeated { Reading::Again } else { Reading::First };
         let listing = self.request_names(directory, reading).await?;
@@ -243,16 +239,8 @@ impl Listings {
         let asked = self.cache.moment();
         let found = self.reader.kinds(&directory.path, &paths).await?;
         for ((item, znode), path) in children.into_iter().zip(found).zip(&paths) {
-            let mut view = self.cache.lock();
-            let znode = znode.filter(|znode| !znode.is_abandoned());
-            item.kind = znode.map_or(EntryKind::Gone, |znode| {
-                let shape = view.inodes().shape_of(directory.number, &item.name, &znode);
-                if is_small && !view.replies().has_changed(asked, path) {
-                    view.listed_as(path, shape, &znode);
-                }
-                let dentry = Dentry::new(directory.number, &item.name);
-                EntryKind::Known(shape, view.listed_number(dentry, shape, path, &znode))
-            });
+            let dentry = Dentry::new(directory.number, &item.name);
+            item.kind = self.cache.lock().entry_listed(asked, dentry, path, znode, is_small);
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ use znodefs::client::Operations;
 use znodefs::path;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_THREAD};
 use znodefs_mount_core::view::calls::Outcome;
-use znodefs_mount_core::view::renames::LATE_REQUEST;
+use znodefs_mount_core::view::renames::{DentryState, LATE_REQUEST};
 use znodefs_mount_core::znode::Content;
 
 use super::Filesystem;
@@ -30,8 +30,8 @@ use super::lookup::{self, LookupReply, retry_if_renamed};
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result, require};
+use policy::Refuse;
 pub(crate) use policy::Request;
-use policy::{DentryState, Refuse};
 use retries::{EstaleRetry, Purpose, Reached};
 
 /// The maximum number of attempts while others rename or replace the file of a change.
@@ -171,7 +171,7 @@ impl EstaleCheck<'_> {
         let found = entry.inode();
         record(Some(found));
 
-        if !is_retrying && fs.cache.lock().pending_renames().has_two_names(found) {
+        if !is_retrying && fs.cache.lock().has_two_names(found) {
             let checked = self.check(Request::NewName, found, DentryState::Old, &[]).await;
             if let Err(refusal) = checked {
                 // The kernel will not get the entry, so take back its lookup.
@@ -221,7 +221,7 @@ impl EstaleCheck<'_> {
         if self.purpose() > Some(Purpose::Read) && fs.tree.catch_up().await.is_err() {
             return false;
         }
-        let suspect = fs.cache.lock().proofs().unproven();
+        let suspect = fs.cache.lock().unproven_renames();
         for number in suspect {
             // Ignore errors: if the system call needs this file, its own request gets them.
             let _ = files::prove_rename(fs, number).await;
@@ -335,15 +335,9 @@ impl EstaleCheck<'_> {
         // ESTALE retry could learn nothing new.
         let is_change = matches!(request, Request::Change | Request::SetAttributes);
         let matters = || !tree.options().fresh && (is_change || tree.is_connected());
-        let view = cache.lock();
-        if view.inodes().get(inode).is_some_and(|inode| inode.has_lost_its_name()) {
-            DentryState::Removed
-        } else if view.pending_renames().has_old_name(inode) {
-            DentryState::Old
-        } else if view.pending_renames().had_old_name(inode, self.retry.refused_at) && matters() {
-            DentryState::Expired
-        } else {
-            DentryState::Current
+        match cache.lock().dentry_state(inode, self.retry.refused_at) {
+            DentryState::Expired if !matters() => DentryState::Current,
+            state => state,
         }
     }
 
@@ -435,11 +429,7 @@ impl EstaleCheck<'_> {
         // removed files. Otherwise another such caller could use one, and be mistaken for the
         // retry.
         let shared = (self.caller.thread == NO_THREAD).then_some(parent);
-        let is_pending = || {
-            let view = cache.lock();
-            let mut directories = view.pending_renames().with_old_names().chain(shared);
-            directories.any(|directory| !locked.contains(&directory) && view.is_expiring(directory))
-        };
+        let is_pending = || cache.lock().is_expiring_old_names(shared, locked);
 
         let deadline = tree.now() + EXPIRY_WAIT_MAX;
         while is_pending() && tree.now() < deadline {

@@ -241,7 +241,7 @@ async fn initial_value(
             if inode.length() != length {
                 // The watch event may arrive later, and fstat(2) must not return the old length
                 // until then.
-                fs.cache.lock().caches().forget_attributes(&inode.path);
+                fs.cache.lock().attributes_changed(&inode.path);
             }
             content.map(Value::of)
         }
@@ -265,13 +265,13 @@ async fn prepare_for_reader(fs: &Filesystem, caller: Caller, inode: &Inode, valu
 /// If an open inode has moved with a remote rename that the mount has only inferred, checks that
 /// the new znode has the old file's data. If it does not, the inode counts as deleted.
 pub(super) async fn prove_rename(fs: &Filesystem, number: InodeNo) -> Result<()> {
-    if !fs.cache.lock().proofs().is_unproven(number) {
+    if !fs.cache.lock().is_rename_unproven(number) {
         return Ok(());
     }
     let inode = fs.cache.live_inode(number)?;
     let files = fs.files.of(number);
     if files.is_empty() {
-        fs.cache.lock().proofs().needs_no_proof(number);
+        fs.cache.lock().needs_no_proof(number);
         return Ok(());
     }
 
@@ -281,10 +281,8 @@ pub(super) async fn prove_rename(fs: &Filesystem, number: InodeNo) -> Result<()>
         .flatten()
         .map(Value::of);
     let last = files.iter().find_map(|file| file.state().last_value());
-    let mut view = fs.cache.lock();
-    if !view.confirm_rename(number, last.as_deref(), found.as_ref().map(|value| &*value.data)) {
-        view.record(Outcome::Found(number, None));
-    }
+    let found = found.as_ref().map(|value| &*value.data);
+    fs.cache.lock().prove_rename(number, last.as_deref(), found);
     Ok(())
 }
 
@@ -344,14 +342,7 @@ pub(crate) async fn open_removed(
     warn_of_bind_mount(fs, caller, &inode).await;
 
     let open = fs.files.of(number).iter().find_map(|file| file.state().last_value());
-    let mut view = fs.cache.lock();
-    let kept = view.last_content(&inode);
-    let is_needed = inode.length() > 0 && mode.read;
-    let data = kept.or(open).or((!is_needed).then(Bytes::new)).ok_or(Errno::ESTALE)?;
-    if mode.read || data.len() == inode.length() {
-        view.keep_removed(&inode, data.clone());
-    }
-    drop(view);
+    let data = fs.cache.lock().removed_opened(&inode, open, mode.read).ok_or(Errno::ESTALE)?;
 
     let mut file =
         OpenFile::new(mode, opener, Some(Value { data, version: inode.znode.stat.version }));

@@ -9,15 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileType};
 use znodefs::client::Operations;
-use znodefs::{SessionId, path};
 use znodefs_mount_core::cache::{Dentry, Inode};
-use znodefs_mount_core::events::announced::Announced;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo};
 use znodefs_mount_core::metadata::{Metadata, natural_time};
-use znodefs_mount_core::naming::{self, FileName};
 use znodefs_mount_core::stale::last_known::Read;
 use znodefs_mount_core::view::KernelView;
 use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::view::outage::{Memory, Outage};
 use znodefs_mount_core::znode::{Content, Shape, Znode};
 
 use super::access::{Ownership, want};
@@ -29,7 +27,6 @@ use crate::caller::Caller;
 use crate::failure::{Failure, Result, require};
 use crate::kernel::file_type;
 use crate::tree::Tree;
-use crate::tree::outage::Memory;
 
 /// `LOOKUP`. If no server answers soon, the reply may come from the last known state.
 pub(crate) async fn lookup(
@@ -41,13 +38,11 @@ pub(crate) async fn lookup(
     let known = |memory| {
         let dentry = Dentry::new(parent, name.to_str()?);
         let in_doubt = fs.locks.paths_in_doubt();
+        let is_in_doubt = |path: &String, znode: &Znode| {
+            in_doubt.contains(path) && area::may_end_with_session(&znode.stat)
+        };
         let mut view = fs.cache.lock();
-        let (shape, path, znode) = last_known(fs, &view, memory, dentry)?;
-        if in_doubt.contains(&path) && area::may_end_with_session(&znode.stat) {
-            return None;
-        }
-        view.record(Outcome::AnsweredFromMemory);
-        let inode = view.add_lookup(dentry, shape, &path, znode);
+        let inode = view.look_up_in_memory(outage(&fs.tree, memory), dentry, is_in_doubt)?;
         Some(entry(fs, &mut view, &inode))
     };
 
@@ -96,68 +91,13 @@ pub(super) async fn retry_if_renamed<T, F: Future<Output = Result<T>>>(
 /// request fails instead.
 pub(crate) fn keep_dentry(fs: &Filesystem, parent: InodeNo, name: &OsStr) -> Option<LookupReply> {
     let mut view = fs.cache.lock();
-    let held = view.inodes().find(parent, name.to_str()?);
-    let held =
-        held.filter(|inode| inode.is_accessed && inode.znode.stat.ephemeral_owner == SessionId(0));
-    let number = held?.number;
-    let inode = view.look_up_again(number)?;
+    let inode = view.keep_dentry(Dentry::new(parent, name.to_str()?))?;
     Some(entry(fs, &mut view, &inode))
 }
 
-/// Returns the last known znode of a dentry, if that may be shown during an outage.
-fn last_known(
-    fs: &Filesystem,
-    view: &KernelView,
-    memory: Memory,
-    Dentry { parent, name }: Dentry,
-) -> Option<(Shape, String, Znode)> {
-    let (shape, path, znode) = match view.last_known(parent, name) {
-        Some(inode) if may_use(fs, view, memory, inode) => {
-            (inode.shape, inode.path.to_string(), &inode.znode)
-        }
-        Some(_) => return None,
-        // A sweep evicts even inodes that programs use often, but leaves their cached replies.
-        None => {
-            let directory = view.inodes().get(parent).filter(|inode| inode.is_live())?;
-            let (shape, path) = match naming::parse(name.as_ref(), directory.is_root()).ok()? {
-                FileName::Znode(name) => (None, path::join(&directory.path, &name)),
-                FileName::Data if directory.length() > 0 && !directory.is_outdated() => {
-                    (Some(Shape::Data), directory.path.to_string())
-                }
-                _ => return None,
-            };
-            let is_usable = !has_seen_more(fs, view.announced(), directory) && !fs.tree.is_stale();
-            let znode = view
-                .replies()
-                .last_known(&path)
-                .filter(|znode| is_usable && !znode.is_abandoned())?;
-            (shape.unwrap_or_else(|| znode.shape(None)), path, znode)
-        }
-    };
-    // The owner of an ephemeral znode may no longer be alive.
-    (znode.stat.ephemeral_owner == SessionId(0)).then(|| (shape, path, znode.clone()))
-}
-
-/// Returns whether an inode's last known state may be shown during an outage: only if no local
-/// program can have seen a later one, as through `-o stale`. mountpoint(1) needs the root in any
-/// case.
-fn may_use(fs: &Filesystem, view: &KernelView, memory: Memory, inode: &Inode) -> bool {
-    if inode.is_root() {
-        return memory == Memory::Last || !inode.is_outdated();
-    }
-    // Even an outdated directory is shown, since resolving a path through it needs its attributes.
-    let is_passable = memory == Memory::Last
-        && inode.shape.is_directory()
-        && view.changes().deletions(&inode.path).next().is_none();
-    (is_passable || !inode.is_outdated())
-        && !has_seen_more(fs, view.announced(), inode)
-        && !fs.tree.is_stale()
-}
-
-/// Returns whether programs may have seen a newer state than the inode has. That is so if an
-/// earlier outage has lost watch events about the inode, and the mount has been connected since.
-pub(super) fn has_seen_more(fs: &Filesystem, announced: &Announced, inode: &Inode) -> bool {
-    announced.missed_of(&inode.path).is_some_and(|up_to| up_to < fs.tree.service().last_zxid())
+/// Call this with the view locked, so that no reply or change of `-o stale` comes in between.
+fn outage(tree: &Tree, memory: Memory) -> Outage {
+    Outage { memory, last_zxid: tree.service().last_zxid(), is_stale: tree.is_stale() }
 }
 
 /// Returns the cached state of a name's znode, after waiting for commits of closed files.
@@ -183,13 +123,8 @@ pub(crate) async fn getattr(fs: &Filesystem, number: InodeNo) -> Result<FileAttr
         Ok(cached_attributes(fs, number).ok_or(Errno::ESTALE)?)
     };
     let known = |memory| {
-        let mut view = fs.cache.lock();
-        if !may_use(fs, &view, memory, view.inodes().get(number)?) {
-            return None;
-        }
-        view.record(Outcome::AnsweredFromMemory);
-        drop(view);
-        cached_attributes(fs, number)
+        let is_known = fs.cache.lock().stat_in_memory(outage(&fs.tree, memory), number);
+        if is_known { cached_attributes(fs, number) } else { None }
     };
     fs.tree.or_known(asked, known).await
 }
@@ -207,13 +142,7 @@ pub(super) async fn update_inode(
     if found.as_ref().is_none_or(|found| found.stat.czxid != inode.czxid()) {
         fs.barriers.settle(inode.number).await;
     }
-    let mut view = fs.cache.lock();
-    let now = view.inodes().get(inode.number)?;
-    if !now.is_root() && !now.is_in_place_of(inode) {
-        return None;
-    }
-    view.record(Outcome::Found(inode.number, found));
-    view.inodes().get(inode.number).filter(|now| now.is_live()).cloned()
+    fs.cache.lock().inode_fetched(inode, found)
 }
 
 pub(crate) fn cached_attributes(fs: &Filesystem, number: InodeNo) -> Option<FileAttr> {

@@ -104,7 +104,7 @@ impl Filesystem {
         self.cache.lock().load(saved.view);
         if self.tree.options().fresh {
             // The predecessor may have let the kernel cache dentries.
-            self.cache.lock().caches().expire_directories();
+            self.cache.lock().expire_directories();
         }
         let work = self.locks.load(saved.locks);
         self.committer.load(saved.files);

@@ -11,6 +11,7 @@ use znodefs::client::{Error, Reply};
 use znodefs::wire::response::MultiResult;
 use znodefs::wire::{Request, Response};
 use znodefs_mount_core::naming::MARKER_PREFIX;
+use znodefs_mount_core::view::outage::Memory;
 
 use super::{CallProgress, PendingReply, Tree};
 use crate::failure::Result;
@@ -59,16 +60,6 @@ pub(super) fn counted(request: &Request<'_>, reply: PendingReply) -> PendingRepl
 pub(crate) struct Outage {
     /// When the outage was first noticed.
     since: Mutex<Option<Duration>>,
-}
-
-/// Which cached attributes may be returned when no server replies in time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Memory {
-    /// Only attributes that no watch event has outdated.
-    Current,
-    /// Also outdated attributes of directories, including the root, since path resolution needs
-    /// them.
-    Last,
 }
 
 impl Outage {

@@ -90,11 +90,6 @@ impl ReplyCache {
         self.journal.has_changed(since, znode)
     }
 
-    /// Returns whether a listing that was read at a moment is outdated.
-    pub fn is_listing_stale(&self, taken: Moment, directory: &str) -> bool {
-        self.is_caching && self.has_changed(taken, directory)
-    }
-
     /// Returns whether the reply to a request about a znode, sent at that moment, may be cached.
     pub fn may_keep(&self, asked: Moment, znode: &str) -> bool {
         self.is_caching && !self.has_changed(asked, znode)

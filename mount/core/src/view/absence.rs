@@ -46,6 +46,15 @@ impl KernelView {
         }
     }
 
+    /// Returns whether a lookup needs no request. For a thread that `creates` one file after another,
+    /// the lack of a watch event is proof enough. `is_fresh` is the option of the mount.
+    pub fn is_absent_for_lookup(&mut self, znode: &str, is_fresh: bool, creates: bool) -> bool {
+        if is_fresh && !self.replies.has_all_events() {
+            return false;
+        }
+        self.is_absent(znode, Proof::Reply) || (creates && self.is_absent(znode, Proof::Events))
+    }
+
     /// Caches that a lookup requested at `asked` has found no znode, unless a watch event has come
     /// since.
     pub fn keep_absence(&mut self, asked: Moment, parent: InodeNo, name: &OsStr) {

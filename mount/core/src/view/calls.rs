@@ -10,8 +10,8 @@ use super::aliases::Relayed;
 use crate::cache::metadata_cache::Follows;
 use crate::cache::{Dentry, Inode, Moment};
 use crate::events::remote_changes::ChangeNo;
+use crate::files::open_file::Commit;
 use crate::kernel::InodeNo;
-use crate::rename::NewStats;
 use crate::znode::{Content, Shape, Znode};
 
 /// The outcome of a request. A [`Moment`] is the one before the request was sent.
@@ -31,7 +31,6 @@ pub enum Outcome<'a> {
     AclReplaced(&'a str, &'a Arc<[Acl]>),
     /// A `RENAME_EXCHANGE`, or a file lock in a lock area, has recreated the znode at a path.
     Recreated(&'a str, Stat),
-    Exchanged(Dentry<'a>, Dentry<'a>),
     /// A local rename onto this path, begun after this zxid, has completed. Queued remote changes
     /// of the earlier file there must not be replayed on the new one.
     NameTaken(&'a str, Zxid),
@@ -67,7 +66,6 @@ impl KernelView {
             Outcome::Listed(number, taken) => inodes.listed(number, taken),
             Outcome::AclReplaced(path, acl) => inodes.set_acl(path, acl),
             Outcome::Recreated(path, stat) => inodes.set_stat(path, stat),
-            Outcome::Exchanged(left, right) => inodes.exchange(left, right),
             Outcome::NameTaken(path, begun) => announcer.name_taken(path, begun),
             Outcome::OpenedAsNew(path) => announcer.changes.stop_merging(path),
             Outcome::ReachedByOldName(number) => {
@@ -75,6 +73,34 @@ impl KernelView {
             }
             Outcome::AnsweredFromMemory => replies.journal.interrupt(),
         }
+    }
+
+    /// Records what a request has found at the path of `copy`, an earlier clone of an inode. Returns the
+    /// inode if that is still its znode.
+    pub fn inode_fetched(&mut self, copy: &Inode, found: Option<Znode>) -> Option<Inode> {
+        let now = self.inodes.get(copy.number)?;
+        if !now.is_root() && !now.is_in_place_of(copy) {
+            return None;
+        }
+        self.record(Outcome::Found(copy.number, found));
+        self.inodes.get(copy.number).filter(|now| now.is_live()).cloned()
+    }
+
+    /// Records that a commit to the znode of `copy` has got `NoNode`. Returns false if the inode has
+    /// moved on meanwhile, so that the commit can be retried there.
+    pub fn commit_missed(&mut self, copy: &Inode) -> bool {
+        self.move_late_inodes(&copy.path);
+        let is_same = |now: &Inode| now.is_in_place_of(copy) && now.is_live();
+        let is_gone = self.inodes.get(copy.number).is_none_or(is_same);
+        if is_gone {
+            self.record(Outcome::Found(copy.number, None));
+        }
+        is_gone
+    }
+
+    /// Invalidates the attributes of a znode before its watch event arrives.
+    pub fn attributes_changed(&mut self, znode: &str) {
+        self.caches().forget_attributes(znode);
     }
 
     /// Holds back the replay of later remote renames, until a local change has its inode.
@@ -139,47 +165,24 @@ impl KernelView {
         self.relay(&inode.path, Relayed::Attributes);
     }
 
+    /// Records an ACL that a commit has set, unless the inode has another znode or a newer value by now.
+    pub fn mark_stored(&mut self, number: InodeNo, acl: Vec<Acl>, stat: Stat) {
+        let Some(known) = self.inodes.get(number).map(|inode| &inode.znode) else { return };
+        if known.stat.czxid == stat.czxid && known.stat.mzxid <= stat.mzxid {
+            let null_data = if stat.mzxid == known.stat.mzxid { known.null_data } else { None };
+            self.record(Outcome::Found(number, Some(Znode { stat, acl: acl.into(), null_data })));
+        }
+    }
+
+    /// Records the ACL that a znode has got from the chmod or rename of a directory above it.
+    pub fn acl_inherited(&mut self, path: &str, acl: &Arc<[Acl]>) {
+        self.inodes.set_acl(path, acl);
+        self.attributes_changed(path);
+    }
+
     /// Records a local removal, and returns the inode that has lost its dentry.
     pub fn unlinked(&mut self, dentry: Dentry) -> Option<InodeNo> {
         self.inodes.unlink(dentry.parent, dentry.name)
-    }
-
-    /// Records a local rename that has created these znodes, and returns the replaced inode. `kept`
-    /// is the ACL of a target whose znode remains.
-    pub fn renamed(
-        &mut self,
-        from: Dentry,
-        to: Dentry,
-        to_path: &str,
-        created: &NewStats,
-        kept: Option<Arc<[Acl]>>,
-    ) -> Option<InodeNo> {
-        // After a lost reply the target's stat is unknown. With the source's czxid, the moved inode
-        // would look like a later znode at the target's path.
-        if kept.is_some() && !created.contains_key(to_path) {
-            let znode_remains = false;
-            self.drop_source(from, to, znode_remains);
-        }
-        self.relay(to_path, Relayed::Removal);
-        if let Some(source) =
-            self.inodes.find(from.parent, from.name).map(|inode| inode.path.clone())
-        {
-            self.relay_rename(&source);
-        }
-        let replaced = self.inodes.rename(from, to, to_path, created, kept);
-        self.moved_to(to_path);
-        replaced
-    }
-
-    /// Handles a local rename whose source inode does not match the renamed znode: detaches the
-    /// inode, and expires the target's dentry. With `znode_remains`, only the file type differs.
-    pub fn drop_source(&mut self, from: Dentry, to: Dentry, znode_remains: bool) {
-        if let Some(source) = self.inodes.find(from.parent, from.name) {
-            self.inodes.removed_remotely(source.number, znode_remains);
-        }
-        self.effects.expire(vec![(to.parent, to.name.into())]);
-        // The moved dentry may be stale after a remote rename, and point to another file.
-        self.renames.old_dentries.carry(from.parent, to.parent);
     }
 
     /// Returns the content of a removed file, which is kept until the kernel forgets the inode.
@@ -205,5 +208,28 @@ impl KernelView {
         if self.inodes.get(inode.number).is_some() {
             self.replies.removed.insert(inode.number.into(), value, self.replies.now);
         }
+    }
+
+    /// Returns the content with which a removed file is opened, if it is known or not needed. `open` is
+    /// the value that another handle has.
+    pub fn removed_opened(
+        &mut self,
+        inode: &Inode,
+        open: Option<Bytes>,
+        reads: bool,
+    ) -> Option<Bytes> {
+        let is_needed = inode.length() > 0 && reads;
+        let data = self.last_content(inode).or(open).or((!is_needed).then(Bytes::new))?;
+        if reads || data.len() == inode.length() {
+            self.keep_removed(inode, data.clone());
+        }
+        Some(data)
+    }
+
+    /// Applies a commit to the content of a removed file, which all of its handles share.
+    pub fn removed_committed(&mut self, inode: &Inode, commit: Commit) -> Bytes {
+        let content = commit.apply(self.removed_content(inode.number));
+        self.keep_removed(inode, content.clone());
+        content
     }
 }

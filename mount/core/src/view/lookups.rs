@@ -2,12 +2,33 @@
 //! can have inotify watches, so only their changes are replayed and need to be reported at all.
 
 use super::KernelView;
+use crate::cache::Moment;
 use crate::cache::inode_table::{Dentry, Inode};
+use crate::cache::listing::EntryKind;
 use crate::events::announced::{Announced, AnnouncedKind, Child};
 use crate::kernel::InodeNo;
 use crate::znode::{Shape, Znode};
 
 impl KernelView {
+    /// Counts a lookup that a server has answered, unless a remote rename has moved the znode or its
+    /// directory meanwhile. `directory` is a clone from before the request. Without a `shape`, the
+    /// znode has its natural one.
+    pub fn lookup_answered(
+        &mut self,
+        directory: &Inode,
+        dentry: Dentry,
+        shape: Option<Shape>,
+        path: &str,
+        znode: Znode,
+    ) -> Option<Inode> {
+        if self.pending_renames().has_moved_away(directory, dentry, &znode.stat) {
+            return None;
+        }
+        let shape =
+            shape.unwrap_or_else(|| self.inodes.shape_of(dentry.parent, dentry.name, &znode));
+        Some(self.add_lookup(dentry, shape, path, znode))
+    }
+
     /// Records that the kernel looks up the inode of a name for a program, and counts the lookup.
     pub fn add_lookup(&mut self, dentry: Dentry, shape: Shape, path: &str, znode: Znode) -> Inode {
         let mut inode = self.add_replayed_lookup(dentry, shape, path, znode);
@@ -49,25 +70,27 @@ impl KernelView {
         self.inodes.look_up_again(number).cloned()
     }
 
-    /// Records the file type that a listing shows for a znode, since the type may change before the
-    /// directory is surveyed.
-    pub fn listed_as(&mut self, path: &str, shape: Shape, znode: &Znode) {
-        if self.is_announcing && shape.is_name() {
+    /// Returns the file type and inode number with which a listing shows a znode that was requested at
+    /// `asked`. For a small directory it records the type, which may change before the survey.
+    pub fn entry_listed(
+        &mut self,
+        asked: Moment,
+        dentry: Dentry,
+        path: &str,
+        found: Option<Znode>,
+        is_small: bool,
+    ) -> EntryKind {
+        let Some(znode) = found.filter(|znode| !znode.is_abandoned()) else {
+            return EntryKind::Gone;
+        };
+        let shape = self.inodes.shape_of(dentry.parent, dentry.name, &znode);
+        let is_current = is_small && !self.replies.has_changed(asked, path);
+        if is_current && self.is_announcing && shape.is_name() {
             let child = Child::new(&znode.stat, AnnouncedKind::of(shape));
             self.announcer.announced.observe(path, child);
             self.announcer.changes.stop_merging(path);
         }
-    }
-
-    /// Returns the inode number with which a listing shows a znode.
-    pub fn listed_number(
-        &mut self,
-        dentry: Dentry,
-        shape: Shape,
-        path: &str,
-        znode: &Znode,
-    ) -> InodeNo {
-        self.inodes.show_number(dentry, shape, path, znode)
+        EntryKind::Known(shape, self.inodes.show_number(dentry, shape, path, &znode))
     }
 
     /// Records that a program can reach an inode, and therefore the directories above it.

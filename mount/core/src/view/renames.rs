@@ -13,6 +13,7 @@
 //! From step 2 on, open files commit to their new znodes (`files::commit::rebase`). If the rename was
 //! only inferred, their data must confirm it first ([`proofs`]).
 
+mod local;
 mod old_dentries;
 mod pending;
 mod proofs;
@@ -33,6 +34,7 @@ use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Rename, RenameDetector};
 use crate::kernel::InodeNo;
 use crate::naming::has_suffix;
+pub use old_dentries::DentryState;
 use old_dentries::OldDentries;
 use pending::PendingRenames;
 use proofs::{Proofs, UnconfirmedRename};
@@ -94,13 +96,9 @@ impl Renames {
 }
 
 impl KernelView {
-    pub fn proofs(&mut self) -> &mut Proofs {
-        &mut self.renames.proofs
-    }
-
     pub fn pending_renames(&self) -> PendingRenames<'_> {
-        let KernelView { renames, inodes, replies, announcer, .. } = self;
-        PendingRenames { renames, inodes, replies, announcer }
+        let KernelView { renames, inodes, announcer, .. } = self;
+        PendingRenames { renames, inodes, announcer }
     }
 
     /// Moves the inodes of the candidate rename, if its transaction is complete. `next` is the zxid
@@ -286,5 +284,14 @@ impl KernelView {
             inode.shape.is_directory() && self.pending_renames().is_nameless(inode)
         });
         nameless.map(|inode| inode.path.clone()).collect()
+    }
+
+    /// Returns whether inotify may report the writes to a file under a name that it no longer has, and
+    /// no queued replay will correct that.
+    pub fn is_misreported(&self, number: InodeNo) -> bool {
+        let is_uncorrected = |inode: &Inode| {
+            inode.unreplayed_renames > 0 && !self.pending_renames().is_moving(inode)
+        };
+        self.inodes.is_retired(number) || self.inodes.get(number).is_some_and(is_uncorrected)
     }
 }

@@ -92,6 +92,11 @@ impl KernelView {
         self.replies.is_caching = is_caching;
     }
 
+    /// Expires the dentries that a predecessor has let the kernel cache.
+    pub fn expire_directories(&mut self) {
+        self.caches().expire_directories();
+    }
+
     /// Records in a loaded view that the events after a transaction were lost.
     pub fn miss_events_after(&mut self, reported_up_to: Zxid) {
         self.directory_times.missed(self.replies.now);

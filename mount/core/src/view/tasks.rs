@@ -23,7 +23,7 @@ pub enum Task {
     Compare,
     /// List the children of this directory.
     Survey(Arc<str>),
-    /// Call [`invalidate_more`](super::invalidation::Caches::invalidate_more) until it is done.
+    /// Call [`KernelView::invalidate_more`] until it is done.
     Invalidate,
     /// Expire the stale dentries in this directory.
     ExpireNames(InodeNo),
@@ -103,6 +103,11 @@ impl KernelView {
             self.renames.old_dentries.invalidated(directory, self.replies.now);
         }
         names
+    }
+
+    /// Makes one batch of [`Task::Invalidate`]. Returns whether more remain.
+    pub fn invalidate_more(&mut self) -> bool {
+        self.caches().invalidate_more()
     }
 
     /// Returns the inodes of the files that have lost their znode since the last call.

@@ -1,5 +1,7 @@
 //! Decides which dentries and attributes the kernel may cache.
 
+use std::time::Duration;
+
 use znodefs_wire::Permissions;
 
 use super::KernelView;
@@ -27,6 +29,7 @@ impl KernelView {
             // cached.
             inode.parent == parent
                 && name == &*inode.name
+                && !(inode.shape.is_directory() && inode.znode.is_file_again())
                 && !self.changes().is_pending(&inode.path)
                 && self.may_keep_attributes(asked, number)
         })
@@ -36,7 +39,32 @@ impl KernelView {
     pub fn may_keep_attributes(&self, asked: Moment, number: InodeNo) -> bool {
         self.inodes.get(number).is_some_and(Inode::is_live)
             && self.is_current(asked, number)
-            && !self.pending_renames().has_old_name(number)
+            && !self.has_old_name(number)
+    }
+
+    /// Returns an inode whose attributes the kernel may cache, and for how long.
+    pub fn attributes_validity(
+        &self,
+        asked: Moment,
+        number: InodeNo,
+    ) -> Option<(&Inode, Duration)> {
+        let inode = self.inodes.get(number).filter(|_| self.may_keep_attributes(asked, number))?;
+        Some((inode, self.replies.acl_validity(&inode.path)))
+    }
+
+    /// Returns whether the kernel may cache the listings of a directory that are requested from now on.
+    pub fn may_keep_listings(&self, directory: &Inode) -> bool {
+        self.replies.may_keep(self.moment(), &directory.path) && self.is_reported(directory)
+    }
+
+    /// Returns whether a listing that was requested at `taken` is known to be current.
+    pub fn is_listing_current(&self, taken: Moment, directory: &str) -> bool {
+        self.replies.may_keep(taken, directory)
+    }
+
+    /// Returns whether a listing that was requested at `taken` is known to be outdated.
+    pub fn is_listing_stale(&self, taken: Moment, directory: &str) -> bool {
+        self.replies.is_caching && self.replies.has_changed(taken, directory)
     }
 
     /// Returns whether a directory that a program has accessed may be gone. After a local rmdir,

@@ -8,11 +8,9 @@ use znodefs::{Acl, Stat};
 use znodefs_mount_core::files::changes::Changes;
 use znodefs_mount_core::files::open_file::stream::InDoubtAppend;
 use znodefs_mount_core::files::open_file::{Commit, Value};
-use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::metadata::interim::Interim;
 use znodefs_mount_core::metadata::{Metadata, staying_closed};
-use znodefs_mount_core::view::calls::Outcome;
-use znodefs_mount_core::znode::{Content, Znode};
+use znodefs_mount_core::znode::Content;
 
 use super::Committer;
 use crate::failure::{Failure, Result, Unless};
@@ -130,7 +128,7 @@ impl Committer {
         let event_gaps = self.tree.event_gaps();
         let stored = self.tree.update_acl(target, &acl, Some(stat.aversion)).await?;
         if let Some(stat) = stored {
-            self.acl_stored(file.inode, acl, stat);
+            self.cache.lock().mark_stored(file.inode, acl, stat);
         }
 
         // After a lost reply, an equal interim mark in the ACL may be another writer's, and proves
@@ -157,16 +155,6 @@ impl Committer {
         let found = found.unless(NoNode).unless(NoAuth)?;
         file.state().resolve_in_doubt_append(found.flatten().flatten().is_some());
         Ok(())
-    }
-
-    /// Records an ACL that was set, unless the inode has another znode or a newer value by now.
-    pub(super) fn acl_stored(&self, number: InodeNo, acl: Vec<Acl>, stat: Stat) {
-        let mut view = self.cache.lock();
-        let Some(known) = view.inodes().get(number).map(|inode| &inode.znode) else { return };
-        if known.stat.czxid == stat.czxid && known.stat.mzxid <= stat.mzxid {
-            let null_data = if stat.mzxid == known.stat.mzxid { known.null_data } else { None };
-            view.record(Outcome::Found(number, Some(Znode { stat, acl: acl.into(), null_data })));
-        }
     }
 }
 

@@ -45,12 +45,12 @@ impl Committer {
         let (sent, unmarked) = self.tree.send_before(Box::pin(send), unmark).await;
 
         if let Some(Ok(stat)) = unmarked {
-            self.acl_stored(file.inode, acl, stat);
+            self.cache.lock().mark_stored(file.inode, acl, stat);
             if sent.is_err() {
                 // The file is still unfinished, so put the mark back.
                 let marked = target.send_acl(&self.tree, &znode.acl, Some(stat.aversion)).await;
                 if let Ok(stat) = marked {
-                    self.acl_stored(file.inode, znode.acl.to_vec(), stat);
+                    self.cache.lock().mark_stored(file.inode, znode.acl.to_vec(), stat);
                 }
             }
         }
@@ -77,7 +77,7 @@ impl Committer {
         let removed =
             Box::pin(self.tree.update_acl(&target, &acl, Some(znode.stat.aversion))).await;
         if let Ok(Some(stat)) = removed {
-            self.acl_stored(file.inode, acl, stat);
+            self.cache.lock().mark_stored(file.inode, acl, stat);
         }
     }
 }

@@ -49,7 +49,7 @@ impl Committer {
         let restored = self.tree.update_acl(target, &acl, Some(widened.aversion)).await;
         match restored.unless(ErrorCode::NoNode).map(Option::flatten) {
             // The new ACL version is part of the ctime, which must be final when the close returns.
-            Ok(Some(stat)) => self.acl_stored(file.inode, acl, stat),
+            Ok(Some(stat)) => self.cache.lock().mark_stored(file.inode, acl, stat),
             Ok(None) => {}
             Err(error) => tracing::error!(
                 path = %target.path, %error,

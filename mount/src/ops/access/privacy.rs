@@ -12,7 +12,6 @@ use znodefs::{Acl, path};
 use znodefs_mount_core::limit::Limit;
 use znodefs_mount_core::metadata::{CLOSED_MODE, Metadata};
 use znodefs_mount_core::rename::MovedZnode;
-use znodefs_mount_core::view::calls::Outcome;
 
 use crate::failure::{Result, Unless};
 use crate::ops::Filesystem;
@@ -89,9 +88,7 @@ async fn adapt(
             if fs.tree.update_acl(&target, &acl, Some(znode.stat.aversion)).await?.is_none() {
                 continue;
             }
-            let mut view = fs.cache.lock();
-            view.record(Outcome::AclReplaced(path, &acl));
-            view.caches().forget_attributes(path);
+            fs.cache.lock().acl_inherited(path, &acl);
         }
         if !is_directory || rule::is_ruled(&acl) {
             break;

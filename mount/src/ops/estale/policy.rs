@@ -15,6 +15,8 @@
 //! | `NewName`: a lookup finds the inode | IfRetryableChange | Never | Never |
 //! | `Passing`: `readlink`, `getxattr` | Never | Never | Never |
 
+use znodefs_mount_core::view::renames::DentryState;
+
 /// What the kernel asks about an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
@@ -32,20 +34,6 @@ pub(crate) enum Request {
     NewName,
     /// `READLINK` or `GETXATTR`, which Linux also sends in the middle of other calls.
     Passing,
-}
-
-/// The state of the dentries that lead to an inode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DentryState {
-    Current,
-    /// A remote rename has moved the inode or an ancestor, and the kernel may still have the old
-    /// dentry.
-    Old,
-    /// The old dentry of a remote rename has just expired. The thread may have resolved its path
-    /// before that.
-    Expired,
-    /// The inode's znode is gone, or has another file type.
-    Removed,
 }
 
 /// Which callers get `ESTALE` for a request.

@@ -8,8 +8,6 @@ use znodefs_mount_core::cache::{Dentry, Inode};
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::naming::suffix::Suffix;
 use znodefs_mount_core::naming::{self, FileName};
-use znodefs_mount_core::view::KernelView;
-use znodefs_mount_core::view::absence::Proof;
 use znodefs_mount_core::znode::{Shape, Znode};
 
 use super::{LookupReply, entry, settled_znode};
@@ -177,34 +175,27 @@ async fn add_entry(
     let held = if znode.is_file_again() { fs.cache.find(dentry.parent, dentry.name) } else { None };
     let open = held.filter(|inode| fs.listings.is_open(inode.number));
     let shape = shape.or(open.map(|inode| znode.shape(inode.held_directory())));
-    let shape_of = |view: &KernelView| view.inodes().shape_of(dentry.parent, dentry.name, &znode);
+    let natural_shape = || fs.cache.inodes().shape_of(dentry.parent, dentry.name, &znode);
 
     fs.reader.notice_new_file(path, &znode).await;
     // Follow a directory with data and no children explicitly: the filtered watch takes it for a
     // file, and would report only its first child.
     if znode.stat.data_length > 0
         && znode.stat.num_children == 0
-        && shape.unwrap_or_else(|| shape_of(&fs.cache.lock())).is_directory()
+        && shape.unwrap_or_else(natural_shape).is_directory()
         && fs.tree.is_connected()
     {
         fs.tree.follow(&[path]).await;
     }
 
     let mut view = fs.cache.lock();
-    require(!view.pending_renames().has_moved_away(directory, dentry, &znode.stat), Errno::ENOENT)?;
-    let shape = shape.unwrap_or_else(|| shape_of(&view));
-    let inode = view.add_lookup(dentry, shape, path, znode);
+    let inode = view.lookup_answered(directory, dentry, shape, path, znode).ok_or(Errno::ENOENT)?;
     Ok(entry(fs, &mut view, &inode))
 }
 
-/// Returns whether a path is known to be absent without a request. For a thread that creates one
-/// file after another, the lack of a watch event is proof enough.
+/// Returns whether a path is known to be absent without a request.
 fn is_known_absent(fs: &Filesystem, caller: Caller, parent: InodeNo, znode: &str) -> bool {
     let has = |act| fs.recent.has(caller.thread, act, parent, fs.tree.now());
     let creates = has(Act::CreatedIn) || has(Act::CreatedDirectory);
-    let mut view = fs.cache.lock();
-    if fs.tree.options().fresh && !view.replies().has_all_events() {
-        return false;
-    }
-    view.is_absent(znode, Proof::Reply) || creates && view.is_absent(znode, Proof::Events)
+    fs.cache.lock().is_absent_for_lookup(znode, fs.tree.options().fresh, creates)
 }

@@ -10,7 +10,7 @@ use znodefs_mount_core::rename::MovedZnode;
 use znodefs_mount_core::view::absence::Proof;
 use znodefs_mount_core::znode::{Shape, Znode};
 
-use super::name::{Name, drop_outdated_source};
+use super::name::Name;
 use super::{RenameKind, numbers};
 use crate::caller::Caller;
 use crate::failure::{Attempt, Result, Unless, require};
@@ -128,7 +128,7 @@ pub(super) async fn read_operands(
     if shape.is_leaf() && sources[0].is_directory() {
         // The source has become a directory. Drop its inode, so that the next attempt reads the
         // type again.
-        drop_outdated_source(fs, from, to, &sources[0]);
+        fs.cache.lock().drop_outdated_source(from.dentry(), to.dentry(), &sources[0]);
         return Ok(Attempt::Retry);
     }
     Ok(Attempt::Done(Operands { sources, shape, lifetime, target }))

@@ -7,7 +7,7 @@ use znodefs_mount_core::rename::{MovedZnode, RenameOperation, move_subtree};
 use znodefs_mount_core::znode::Shape;
 
 use super::RenameKind;
-use super::name::{Name, drop_outdated_target};
+use super::name::Name;
 use super::plan::{check_copyable, conditions_of, renamer};
 use crate::failure::{Attempt, Result, require};
 use crate::ops::Filesystem;
@@ -75,7 +75,7 @@ pub(super) async fn try_move(
     }
 
     keep_old_value.await;
-    drop_outdated_target(fs, to, found);
+    fs.cache.lock().drop_outdated_target(to.dentry(), found);
     let old = fs.cache.lock().unlinked(to.dentry());
     fs.committer.detach(old);
     // The kernel gives the new dentry to the source's inode, which belongs to another znode, so

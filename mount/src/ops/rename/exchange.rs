@@ -5,12 +5,11 @@ use znodefs::SessionId;
 use znodefs_mount_core::rename::{
     MovedZnode, NewStats, RenameOperation, exchange_files, move_subtree, new_acls,
 };
-use znodefs_mount_core::view::KernelView;
 use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::{Shape, Znode};
 
 use super::commit::raise_barriers;
-use super::name::{Name, drop_outdated_source};
+use super::name::Name;
 use super::permissions::{differ, may_recreate, replacing_file, restrict_target};
 use super::plan::{conditions_of, renamer};
 use super::record::{move_files, store_moved};
@@ -85,15 +84,17 @@ fn record_exchange(
     stats: &NewStats,
 ) {
     let [(from, second), (to, first)] = arrivals;
-    drop_outdated_source(fs, from, to, first);
-    drop_outdated_source(fs, to, from, second);
+    fs.cache.lock().drop_outdated_source(from.dentry(), to.dentry(), first);
+    fs.cache.lock().drop_outdated_source(to.dentry(), from.dentry(), second);
     for ((path, acl), znode) in new_acls(operations).zip(&mut *znodes) {
         znode.acl = acl.into();
         if let Some(stat) = stats.get(path) {
             fs.cache.lock().record(Outcome::Recreated(path, *stat));
         }
     }
-    exchange_inodes(&mut fs.cache.lock(), [from, to], znodes, stats);
+    let names = [(from, &znodes[0]), (to, &znodes[1])];
+    let names = names.map(|(name, znode)| (name.dentry(), &*name.path, &znode.acl));
+    fs.cache.lock().exchanged(names, stats);
     for ((place, moved), znode) in arrivals.into_iter().zip(&*znodes) {
         fs.cache.lock().record(Outcome::AclReplaced(&place.path, &znode.acl));
         move_files(fs, &place.path, moved, stats);
@@ -119,22 +120,4 @@ fn recreation(
     // Both deletions must precede both creations.
     operations.sort_by_key(|operation| matches!(operation, RenameOperation::Create { .. }));
     is_needed.then_some(operations)
-}
-
-/// Swaps two inodes in the inode table. If one was dropped as outdated, the other moves alone.
-fn exchange_inodes(
-    view: &mut KernelView,
-    [first, second]: [&Name; 2],
-    znodes: &[Znode],
-    stats: &NewStats,
-) {
-    let (from, to, kept) =
-        match [first, second].map(|name| view.inodes().find(name.parent, &name.shown)) {
-            [Some(_), Some(_)] => {
-                return view.record(Outcome::Exchanged(first.dentry(), second.dentry()));
-            }
-            [Some(_), None] => (first, second, &znodes[1]),
-            [None, _] => (second, first, &znodes[0]),
-        };
-    view.renamed(from.dentry(), to.dentry(), &to.path, stats, Some(kept.acl.clone()));
 }

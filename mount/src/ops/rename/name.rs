@@ -3,15 +3,14 @@
 use std::ffi::OsStr;
 
 use fuser::Errno;
+use znodefs::path;
 use znodefs::recipe::lock_directory::is_lock_directory;
 use znodefs::wire::role::rule;
-use znodefs::{Stat, path};
 use znodefs_mount_core::cache::{Dentry, Inode};
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::naming::FileName;
 use znodefs_mount_core::naming::suffix::Suffix;
 use znodefs_mount_core::rename::MovedZnode;
-use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::{Content, Shape, Znode};
 
 use super::RenameKind;
@@ -147,27 +146,4 @@ impl Name {
 /// Returns whether a rename can create a znode with this suffix.
 fn is_supported(suffix: Suffix) -> bool {
     suffix.process.is_none() && !suffix.file_descriptor && !suffix.container
-}
-
-/// Expires the new dentry if the source's inode is outdated. The kernel gives the new name to the
-/// inode that it has looked up, even if another client has replaced that znode since.
-pub(super) fn drop_outdated_source(fs: &Filesystem, from: &Name, to: &Name, moved: &MovedZnode) {
-    let mut view = fs.cache.lock();
-    let source = view.inodes().find(from.parent, &from.shown);
-    let same = source.filter(|inode| inode.czxid() == moved.stat.czxid).map(|inode| inode.shape);
-    if same.is_none_or(|shape| moved.is_directory() && !shape.is_directory()) {
-        view.drop_source(from.dentry(), to.dentry(), same.is_some());
-    }
-}
-
-/// Marks the target's inode as deleted remotely if its znode is not the one that this rename has
-/// replaced. Its file may live on elsewhere, so writes must fail, and not succeed in memory as
-/// after a local unlink.
-pub(super) fn drop_outdated_target(fs: &Filesystem, to: &Name, replaced: Option<Stat>) {
-    let mut view = fs.cache.lock();
-    let held = view.inodes().find(to.parent, &to.shown);
-    if let Some(outdated) = held.filter(|inode| !replaced.is_some_and(|stat| inode.is(&stat))) {
-        let number = outdated.number;
-        view.record(Outcome::Gone(number));
-    }
 }

@@ -9,7 +9,7 @@ use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::{Content, Znode};
 
 use super::commit::inodes_at;
-use super::name::{Name, drop_outdated_source, drop_outdated_target};
+use super::name::Name;
 use super::plan::RenamePlan;
 use super::{numbers, permissions};
 use crate::caller::Caller;
@@ -23,8 +23,8 @@ pub(super) async fn move_cached_state(fs: &Filesystem, plan: &RenamePlan<'_>, st
     let inode_stats = with_kept_target(fs, stats, &to.path, plan.kept_target()).await;
 
     // Outdated inodes go first, so that they do not become those of the new znodes.
-    drop_outdated_source(fs, from, to, plan.source());
-    drop_outdated_target(fs, to, plan.target().map(|target| target.stat));
+    fs.cache.lock().drop_outdated_source(from.dentry(), to.dentry(), plan.source());
+    fs.cache.lock().drop_outdated_target(to.dentry(), plan.target().map(|target| target.stat));
     move_inodes(fs, plan, &inode_stats);
 
     for moved in &plan.sources {

@@ -9,7 +9,6 @@ use znodefs_mount_core::metadata::{Created, Expiry, Metadata};
 use znodefs_mount_core::naming;
 use znodefs_mount_core::naming::suffix::Suffix;
 use znodefs_mount_core::rename::{MovedZnode, move_subtree, new_acls};
-use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::{Shape, Znode};
 
 use super::RenameKind;
@@ -179,15 +178,15 @@ fn record_created(
 ) -> Result<bool> {
     let name = file_name(fs, to, path)?;
     let znode = Znode { stat, acl: new.acl.as_slice().into(), null_data: Some(new.data.is_none()) };
-    let mut view = fs.cache.lock();
-    let old = view.inodes().find(to.parent, &name).filter(|inode| inode.czxid() < stat.czxid);
-    if let Some(number) = old.map(|inode| inode.number) {
-        view.record(Outcome::Gone(number));
-    }
     let dentry = Dentry::new(to.parent, &name);
-    let (inode, as_of) = view.created(sent_at, dentry, path, znode, new.data.clone());
-    view.report_under_own_name(&inode, fs.tree.service().last_zxid());
-    drop(view);
+    let (inode, as_of) = fs.cache.lock().created_by_rename(
+        sent_at,
+        dentry,
+        path,
+        znode,
+        new.data.clone(),
+        fs.tree.service().last_zxid(),
+    );
     fs.forget(inode.number, 1);
     Ok(as_of.is_some())
 }

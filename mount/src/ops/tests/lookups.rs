@@ -27,7 +27,7 @@ async fn a_lookup_answers_a_getattr_only_while_events_show_no_change() {
     assert!(!view.is_unchanged(asked, inode), "the mount gets no events");
     view.start_announcing();
     assert!(view.is_unchanged(asked, inode) && !view.is_current(asked, inode), "with nocache");
-    view.caches().forget_attributes("/a");
+    view.attributes_changed("/a");
     assert!(!view.is_unchanged(asked, inode));
 }
 

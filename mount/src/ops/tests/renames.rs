@@ -23,7 +23,7 @@ async fn move_elsewhere(mount: &Mount, from: &str, to: &str) -> InodeNo {
     let create = CreateRequest::new(to, data, Acl::open(), CreateMode::Persistent, 0);
     let requests = vec![Request::Create(create), Request::Delete { path: from, version: -1 }];
     filesystem.tree.multi(requests).await.unwrap();
-    filesystem.cache.lock().proofs().keep_verdict(mount.tree.last_zxid(), true);
+    filesystem.cache.lock().keep_verdict(mount.tree.last_zxid(), true);
     change_elsewhere(mount, filesystem, to, EventType::NodeCreated);
     change_elsewhere(mount, filesystem, from, EventType::NodeDeleted);
     mount.tree.set("/d/other", "the next transaction");

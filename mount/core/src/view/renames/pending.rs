@@ -1,61 +1,22 @@
 //! Queries about remotely renamed inodes, between the watch event and the replay.
 
-use std::time::Duration;
+use znodefs_wire::{Stat, Zxid};
 
-use znodefs_wire::{Stat, Zxid, path};
-
-use super::{LATE_REQUEST, PendingRename, Renames};
+use super::{PendingRename, Renames};
 use crate::cache::inode_table::InodeTable;
-use crate::cache::replies::ReplyCache;
 use crate::cache::{Dentry, Inode};
 use crate::events::announcer::Announcer;
 use crate::events::rename_detector::Rename;
-use crate::kernel::InodeNo;
 
 /// The parts of the view that track remote renames until their replay.
 #[derive(Clone, Copy)]
 pub struct PendingRenames<'a> {
     pub(super) renames: &'a Renames,
     pub(super) inodes: &'a InodeTable,
-    pub(super) replies: &'a ReplyCache,
     pub(super) announcer: &'a Announcer,
 }
 
 impl<'a> PendingRenames<'a> {
-    /// Returns whether an inode or one of its ancestors still has a dentry from before a remote
-    /// rename.
-    pub fn has_old_name(self, number: InodeNo) -> bool {
-        self.is_within_any(number, self.renames.old_dentries.valid.iter().map(|(moved, _)| *moved))
-    }
-
-    /// Returns whether an inode itself, not an ancestor, still has a dentry from before a remote
-    /// rename.
-    pub fn has_two_names(self, number: InodeNo) -> bool {
-        self.renames.old_dentries.valid.iter().any(|(moved, _)| *moved == number)
-    }
-
-    /// Returns the directories that still contain a dentry from before a remote rename.
-    pub fn with_old_names(self) -> impl Iterator<Item = InodeNo> + use<'a> {
-        self.renames.old_dentries.valid.iter().map(|(_, directory)| *directory)
-    }
-
-    /// Returns whether a thread may have reached an inode through a dentry from before a remote
-    /// rename, just before that dentry expired. The thread is known to have resolved its path later
-    /// than `after`.
-    pub fn had_old_name(self, number: InodeNo, after: Option<Duration>) -> bool {
-        let is_recent = |(_, time): &&(InodeNo, Duration)| {
-            self.replies.now < *time + LATE_REQUEST && after < Some(*time)
-        };
-        let recent = self.renames.old_dentries.recent.iter().rev().take_while(is_recent);
-        self.is_within_any(number, recent.map(|(moved, _)| *moved))
-    }
-
-    fn is_within_any(self, number: InodeNo, moved: impl Iterator<Item = InodeNo>) -> bool {
-        moved.filter_map(|moved| self.inodes.get(moved)).any(|moved| {
-            self.inodes.get(number).is_some_and(|inode| path::is_within(&inode.path, &moved.path))
-        })
-    }
-
     /// Returns whether a remote rename has moved the znode `found`, or its directory, while a
     /// lookup waited for the server. `directory` is a clone from before the request.
     pub fn has_moved_away(self, directory: &Inode, dentry: Dentry, found: &Stat) -> bool {
@@ -114,13 +75,6 @@ impl<'a> PendingRenames<'a> {
         inode.was_renamed()
             && inode.is_accessed
             && !self.inodes.is_named(inode)
-            && !self.is_moving(inode)
-    }
-
-    /// Returns whether inotify may report writes to a renamed file under its old name, and no
-    /// queued replay will correct that.
-    pub fn is_misreported(self, inode: &Inode) -> bool {
-        self.inodes.get(inode.number).is_some_and(|now| now.unreplayed_renames > 0)
             && !self.is_moving(inode)
     }
 

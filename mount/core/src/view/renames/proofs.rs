@@ -10,6 +10,7 @@ use znodefs_wire::Zxid;
 use super::KernelView;
 use crate::kernel::InodeNo;
 use crate::limit::Limit;
+use crate::view::calls::Outcome;
 
 /// For how many transactions the mount remembers whether they are renames. Their watch events may
 /// be held back until a local change has its reply.
@@ -33,31 +34,29 @@ pub struct Proofs {
     pub(in crate::view) unproven: BTreeMap<InodeNo, UnconfirmedRename>,
 }
 
-impl Proofs {
+impl KernelView {
     /// Records whether a transaction is a rename, according to the server or a marker.
     pub fn keep_verdict(&mut self, zxid: Zxid, is_rename: bool) {
-        self.verdicts.insert(zxid, is_rename);
-        if self.verdicts.len() > VERDICTS_MAX.get() {
-            self.verdicts.pop_first();
+        self.renames.proofs.verdicts.insert(zxid, is_rename);
+        if self.renames.proofs.verdicts.len() > VERDICTS_MAX.get() {
+            self.renames.proofs.verdicts.pop_first();
         }
     }
 
-    pub fn is_unproven(&self, number: InodeNo) -> bool {
-        self.unproven.contains_key(&number)
+    pub fn is_rename_unproven(&self, number: InodeNo) -> bool {
+        self.renames.proofs.unproven.contains_key(&number)
     }
 
-    pub fn unproven(&self) -> Vec<InodeNo> {
-        self.unproven.keys().copied().collect()
+    pub fn unproven_renames(&self) -> Vec<InodeNo> {
+        self.renames.proofs.unproven.keys().copied().collect()
     }
 
     /// Records that a file's rename needs no confirmation, since no file handle from before it
     /// remains.
     pub fn needs_no_proof(&mut self, number: InodeNo) {
-        self.unproven.remove(&number);
+        self.renames.proofs.unproven.remove(&number);
     }
-}
 
-impl KernelView {
     /// Returns whether a file that has moved with a rename may be written. If the rename was only
     /// inferred, the value `found` in the new znode must equal or extend a known value of the old
     /// file, such as `last`.
@@ -78,11 +77,18 @@ impl KernelView {
         let read = read.and_then(|value| value.data.as_deref());
         let mut known = [last, read, was_empty.then_some(&[][..])].into_iter().flatten();
         let is_copy = found.is_some_and(|found| {
-            known.any(|known| found == known || !known.is_empty() && found.starts_with(known))
+            known.any(|known| found == known || (!known.is_empty() && found.starts_with(known)))
         });
         if is_copy {
             self.renames.proofs.unproven.remove(&number);
         }
         is_copy
+    }
+
+    /// Like [`Self::confirm_rename`]. A file whose rename proves wrong counts as deleted.
+    pub fn prove_rename(&mut self, number: InodeNo, last: Option<&[u8]>, found: Option<&[u8]>) {
+        if !self.confirm_rename(number, last, found) {
+            self.record(Outcome::Found(number, None));
+        }
     }
 }
