@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use nix::fcntl::{FallocateFlags, PosixFadviseAdvice, fallocate, posix_fadvise};
 
 use crate::compare::now;
 
@@ -15,6 +16,9 @@ use crate::compare::now;
 pub const ARGUMENT: &str = "sync-loop";
 
 const PROCESSES: usize = 3;
+
+/// The appends of one sync in [`large_appends`]: half of the writes that the clients have in flight.
+const LARGE_PER_SYNC: usize = 6;
 
 /// The times of an append with its sync in one round, in milliseconds.
 pub struct SyncTimes {
@@ -50,6 +54,30 @@ pub fn measure(duration: Duration) -> Result<SyncTimes> {
         mean: times.iter().sum::<f64>() / times.len() as f64,
         round_trip: round_trip_ms()?,
     })
+}
+
+/// Returns how many times a second three threads can each append `value` and sync it. They allocate
+/// their files first and evict what is durable, as the log does.
+pub fn large_appends(value: &[u8], duration: Duration) -> Result<f64> {
+    let start = now();
+    let append = || -> Result<usize> {
+        let (mut file, mut count) = (tempfile::tempfile()?, 0);
+        fallocate(&file, FallocateFlags::empty(), 0, 1 << 30)?;
+        while now() < start + duration {
+            for _ in 0..LARGE_PER_SYNC {
+                file.write_all(value)?;
+            }
+            file.sync_data()?;
+            posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
+            count += LARGE_PER_SYNC;
+        }
+        Ok(count)
+    };
+    let count = std::thread::scope(|scope| {
+        let threads = [(); PROCESSES].map(|()| scope.spawn(append));
+        threads.into_iter().map(|thread| thread.join().expect("no panic")).sum::<Result<usize>>()
+    })?;
+    Ok(count as f64 / PROCESSES as f64 / start.elapsed().as_secs_f64())
 }
 
 fn round_trip_ms() -> Result<f64> {

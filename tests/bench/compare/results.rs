@@ -50,6 +50,8 @@ pub struct Results {
     /// The requests per second of the load generator, by the percentage of reads.
     generator: Vec<(u64, f64)>,
     bare_syncs: Vec<SyncTimes>,
+    /// The appends of 900 kB per second that the disk alone allows, by round.
+    large_appends: Vec<f64>,
 }
 
 impl Unit {
@@ -110,6 +112,10 @@ impl Results {
 
     pub fn add_bare_syncs(&mut self, times: SyncTimes) {
         self.bare_syncs.push(times);
+    }
+
+    pub fn add_large_appends(&mut self, rate: f64) {
+        self.large_appends.push(rate);
     }
 
     pub fn add(&mut self, system: &System, measurement: &str, unit: Unit, value: f64) {
@@ -261,9 +267,11 @@ impl Results {
         format!(
             "In a bare loop after each round, a sync of three processes took {sync:.3} ms, and a \
              round trip {round_trip:.3} ms.\nA handover needs 2 syncs and 4 round trips, and a \
-             session 2 and 8. That allows {} handovers and {} sessions per second.\n",
+             session 2 and 8. That allows {} handovers and {} sessions per second.\nThree bare \
+             logs each took {} appends of 900 kB per second.\n",
             number(handovers),
             number(sessions),
+            number(Spread::of(self.large_appends.iter().copied()).median),
         )
     }
 

@@ -191,6 +191,7 @@ pub fn measure(runtime: &Runtime, settings: &Settings, systems: &mut [System]) -
         }
         if round > 0 {
             results.add_bare_syncs(bare_syncs::measure(settings.duration)?);
+            results.add_large_appends(bare_syncs::large_appends(&LARGEST, settings.duration)?);
         }
     }
     Ok(results)
