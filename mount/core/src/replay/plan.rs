@@ -16,6 +16,7 @@ use crate::kernel::{InodeNo, ReplayAction, ReplayCommand};
 use crate::naming;
 use crate::view::KernelView;
 use crate::view::aliases::Relayed;
+use crate::view::renames::NewName;
 use crate::znode::{Shape, Znode};
 
 /// A name in a directory that the kernel holds.
@@ -76,9 +77,8 @@ impl Place {
 /// Returns a znode's name in each accessed inode of its parent directory, such as `d` and `d@dir`.
 fn places(view: &KernelView, znode: &str) -> Vec<Place> {
     let name = path::name(znode);
-    let parents = path::parent(znode)
-        .into_iter()
-        .flat_map(|parent| view.pending_renames().former_directories(parent));
+    let parents =
+        path::parent(znode).into_iter().flat_map(|parent| view.former_directories(parent));
     let shows = |parent: &&Inode| parent.is_accessed && !view.is_hidden(&parent.path, name);
     let place = |parent: &Inode| {
         let name = naming::file_name(name, parent.is_root())?;
@@ -217,7 +217,7 @@ fn past_name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<Re
     let held = view.inodes().find(place.parent, &place.name);
     let moved = view.inodes().find_former(Dentry::new(place.parent, &place.name));
     let moved = moved
-        .or(held.filter(|held| view.pending_renames().is_moving(held)))
+        .or(held.filter(|held| view.new_name(held) == NewName::Pending))
         .filter(|inode| inode.shape.is_leaf());
     let held = held.filter(|held| case.is_old(held.czxid()) && !case.predates(held));
     let old = old_shape(view.announced(), znode, held);
@@ -319,7 +319,7 @@ pub fn rename(view: &KernelView, rename: &Rename, target: &Case<'_>, closes: boo
     let to = targets.pop().unwrap_or_else(|| Place::outside("to".into()));
 
     // `moved` has followed the rename to the new znode. `left` still has the source's dentry.
-    let moved = view.pending_renames().source_of(rename);
+    let moved = view.rename_source(rename);
     let left = view
         .inodes()
         .find(from.parent, &from.name)
@@ -423,11 +423,7 @@ fn modify_unnamed(file: &Inode) -> ReplayStep {
 pub fn revealed(view: &KernelView, directory: &str) -> Option<InodeNo> {
     let is_shown =
         |inode: &&Inode| inode.is_accessed && view.inodes().shown_path(inode.number).is_some();
-    view.pending_renames()
-        .former_directories(directory)
-        .into_iter()
-        .find(is_shown)
-        .map(|inode| inode.number)
+    view.former_directories(directory).into_iter().find(is_shown).map(|inode| inode.number)
 }
 
 /// Like [`revealed`], and counts a lookup, so that the inode stays in the table.

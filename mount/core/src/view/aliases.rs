@@ -16,6 +16,7 @@ use super::KernelView;
 use crate::cache::Inode;
 use crate::kernel::InodeNo;
 use crate::naming::has_suffix;
+use crate::view::renames::NewName;
 
 /// The kind of inotify event to raise on an alias.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +50,7 @@ impl KernelView {
                 has_suffix(&inode.name)
             } else {
                 self.inodes.is_retired(inode.number)
-                    || inode.shape.is_leaf() && self.pending_renames().is_nameless(inode)
+                    || (inode.shape.is_leaf() && self.new_name(inode) == NewName::Missing)
             }
         };
         self.inodes.linked_at(znode).filter(|inode| inode.is_accessed).filter(is_alias)

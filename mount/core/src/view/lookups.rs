@@ -21,7 +21,7 @@ impl KernelView {
         path: &str,
         znode: Znode,
     ) -> Option<Inode> {
-        if self.pending_renames().has_moved_away(directory, dentry, &znode.stat) {
+        if self.has_moved_away(directory, dentry, &znode.stat) {
             return None;
         }
         let shape =

@@ -3,13 +3,14 @@
 //!
 //! | step | when | what | where |
 //! |---|---|---|---|
-//! | 1 | at each event | while the events fit a rename, it is a [`Candidate`] and is queued for the replay | [`recognition`] |
-//! | 2 | after the last event, before any later reply | the inodes at and below `d` get their new znodes, so descriptors and working directories stay valid. It is now a [`PendingRename`] | [`KernelView::finish_rename_unless_in`] |
+//! | 1 | at each event | while the events fit a rename, it is *recognized*, and is queued for the replay | [`recognition`] |
+//! | 2 | after the last event, before any later reply | the inodes at and below `d` get their new znodes, so descriptors and working directories stay valid. It has now *moved* | [`KernelView::finish_rename_unless_in`] |
 //! | 3 | until the kernel's dentry `d` is invalidated | a call by that path gets `ESTALE`, and the kernel resolves it again | [`old_dentries`], `ops::estale` |
 //! | 4 | while earlier changes are replayed | only the replay helper still finds the inode as `d` | [`pending`], `inode_table::former_names` |
-//! | 5 | at its replay | the helper calls rename(2), which sends the inotify events. The inode gets the dentry `e` | [`KernelView::arrive`], `inotify::replayer::renames` |
+//! | 5 | at its replay | the helper calls rename(2), which sends the inotify events. The inode gets the dentry `e` | [`KernelView::arrive`], `replay::progress` |
 //! | 6 | after that | the record ends, and inodes that have stayed at `d` count as deleted | [`KernelView::finish_rename`] |
 //!
+//! [`stage`] has these states and their transitions, and [`local`] the renames of this mount.
 //! From step 2 on, open files commit to their new znodes (`files::commit::rebase`). If the rename was
 //! only inferred, their data must confirm it first ([`proofs`]).
 
@@ -18,9 +19,8 @@ mod old_dentries;
 mod pending;
 mod proofs;
 mod recognition;
+mod stage;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -28,16 +28,16 @@ use znodefs_wire::{Stat, Zxid, path};
 
 use super::KernelView;
 use super::aliases::Relayed;
-use crate::cache::inode_table::{InodeTable, Knowledge};
+use crate::cache::inode_table::Knowledge;
 use crate::cache::{Dentry, Inode};
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Rename, RenameDetector};
-use crate::kernel::InodeNo;
 use crate::naming::has_suffix;
 pub use old_dentries::DentryState;
 use old_dentries::OldDentries;
-use pending::PendingRenames;
+pub(crate) use pending::NewName;
 use proofs::{Proofs, UnconfirmedRename};
+use stage::{Candidate, Moved, Stages, Transition};
 
 /// How long after a stale dentry has expired a request may still arrive from a thread that resolved
 /// it before.
@@ -48,66 +48,25 @@ pub(super) struct Renames {
     pub detector: RenameDetector,
     /// The last transaction that has deleted a directory, a symbolic link or an ephemeral znode.
     pub special_deletion: Option<Zxid>,
-    pub candidate: Option<Candidate>,
-    pending: BTreeMap<Zxid, PendingRename>,
+    stages: Stages,
     pub old_dentries: OldDentries,
     pub proofs: Proofs,
 }
 
-/// The latest transaction, if its watch events so far form a rename. A further event with the same
-/// zxid would disprove that.
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Candidate {
-    rename: Rename,
-    /// Whether the rename's target was an existing file.
-    replaces: bool,
-}
-
-/// A rename whose inodes have moved, and which is still to be replayed.
-#[derive(Clone, Serialize, Deserialize)]
-struct PendingRename {
-    rename: Rename,
-    /// The inode that the helper will rename.
-    source: Option<InodeNo>,
-    moves_directories: bool,
-}
-
-impl Renames {
-    fn record_of(&mut self, rename: &Rename) -> &mut PendingRename {
-        let new =
-            || PendingRename { rename: rename.clone(), source: None, moves_directories: false };
-        self.pending.entry(rename.zxid).or_insert_with(new)
-    }
-
-    fn is_source(&self, number: InodeNo) -> bool {
-        self.pending.values().any(|pending| pending.source == Some(number))
-    }
-
-    fn moves_directories(&self, zxid: Zxid) -> bool {
-        self.pending.get(&zxid).is_some_and(|pending| pending.moves_directories)
-    }
-
-    fn end(&mut self, rename: &Rename, inodes: &mut InodeTable) {
-        let source = self.pending.remove(&rename.zxid).and_then(|ended| ended.source);
-        if let Some(number) = source.filter(|number| !self.is_source(*number)) {
-            inodes.drop_former_name(number);
-        }
-    }
-}
-
 impl KernelView {
-    pub fn pending_renames(&self) -> PendingRenames<'_> {
-        let KernelView { renames, inodes, announcer, .. } = self;
-        PendingRenames { renames, inodes, announcer }
+    /// Returns whether it is undecided if the latest transaction is a rename.
+    pub(super) fn has_rename_candidate(&self) -> bool {
+        self.renames.stages.candidate().is_some()
     }
 
     /// Moves the inodes of the candidate rename, if its transaction is complete. `next` is the zxid
     /// of the next watch event, or `None` after a reply. Any value but the candidate's own zxid
     /// shows that the transaction has no more events.
     pub(super) fn finish_rename_unless_in(&mut self, next: Option<Zxid>) {
-        let complete =
-            self.renames.candidate.take_if(|candidate| Some(candidate.rename.zxid) != next);
-        if let Some(Candidate { rename, replaces }) = complete {
+        let is_complete = |candidate: &Candidate| Some(candidate.rename.zxid) != next;
+        if self.renames.stages.candidate().is_some_and(is_complete)
+            && let Some(Candidate { rename, replaces }) = self.renames.stages.decide()
+        {
             if replaces {
                 let is_proven = self.renames.proofs.verdicts.contains_key(&rename.zxid)
                     && self.announced().missed_of(&rename.to).is_none();
@@ -116,7 +75,7 @@ impl KernelView {
             self.move_inodes(&rename);
             // A rename that is not queued gets no replay, so its record ends here.
             if self.changes().renames().next_back() != Some(&rename) {
-                self.renames.end(&rename, &mut self.inodes);
+                self.end_rename(&rename);
             }
         }
     }
@@ -134,10 +93,8 @@ impl KernelView {
     pub fn move_inodes(&mut self, rename: &Rename) {
         let held = self.inodes.within(&rename.from).into_iter();
         let held = held.filter_map(|number| self.inodes.get(number));
-        let mut moved: Vec<_> = held
-            .filter(|inode| self.pending_renames().is_moved_by(inode, rename))
-            .cloned()
-            .collect();
+        let mut moved: Vec<_> =
+            held.filter(|inode| self.is_moved_by(inode, rename)).cloned().collect();
         // Even an inode that only the helper has seen moves to a new znode. Left behind, it would
         // occupy the inode number that the target needs.
         if !moved.iter().any(|inode| inode.is_accessed || !rename.keeps_target) {
@@ -162,7 +119,8 @@ impl KernelView {
         }
 
         if moved.iter().any(|inode| inode.shape.is_directory()) {
-            self.renames.record_of(rename).moves_directories = true;
+            let moved = Moved { rename: rename.clone(), source: None, has_directories: true };
+            self.renames.stages.apply(rename.zxid, Transition::Move(moved));
             self.moved_to(&rename.to);
         }
 
@@ -178,7 +136,9 @@ impl KernelView {
 
     /// Takes the dentry from the source of a rename, and records that the kernel may still have it.
     fn detach_renamed(&mut self, inode: &Inode, rename: &Rename) {
-        self.renames.record_of(rename).source.get_or_insert(inode.number);
+        let moved =
+            Moved { rename: rename.clone(), source: Some(inode.number), has_directories: false };
+        self.renames.stages.apply(rename.zxid, Transition::Move(moved));
         if inode.is_accessed
             && self.inodes.is_named(inode)
             && self.effects.expiring.has(inode.parent)
@@ -223,23 +183,21 @@ impl KernelView {
     pub fn begin_rename<'a>(&mut self, rename: &'a Rename) -> &'a str {
         self.move_inodes(rename);
         // An inode that moves needs the target's directory, to get its new dentry there.
-        let source = self.pending_renames().source_of(rename);
+        let source = self.rename_source(rename);
         source.and(path::parent(&rename.to)).unwrap_or("/")
     }
 
     /// Records that the helper has renamed the source inode to `to`. `None` means a directory that
     /// the kernel does not hold.
     pub fn arrive(&mut self, rename: &Rename, to: Option<Dentry>) {
-        let Some(inode) =
-            self.pending_renames().source_of(rename).filter(|inode| inode.is_live()).cloned()
+        let Some(inode) = self.rename_source(rename).filter(|inode| inode.is_live()).cloned()
         else {
             return;
         };
         let Some(to) = to else { return self.inodes.drop_former_name(inode.number) };
         self.inodes.count_unreplayed_rename(inode.number, -1);
 
-        let mut later = self.renames.pending.range(rename.zxid..).skip(1);
-        if later.any(|(_, pending)| pending.source == Some(inode.number)) {
+        if self.renames.stages.is_source_after(rename.zxid, inode.number) {
             // A later queued rename moves the inode again, so `to` is only an intermediate name.
             self.inodes.pass(inode.number, to);
         } else if self.inodes.find(to.parent, to.name).is_none()
@@ -257,8 +215,8 @@ impl KernelView {
     /// Records that a rename was replayed, and marks the inodes that are still at its source as
     /// deleted.
     pub fn finish_rename(&mut self, rename: &Rename) {
-        let has_directories = self.renames.moves_directories(rename.zxid);
-        self.renames.end(rename, &mut self.inodes);
+        let has_directories = self.renames.stages.has_directories(rename.zxid);
+        self.end_rename(rename);
         self.inodes.displace_within(&rename.from, rename.zxid);
         self.announcer.announced.release_within(&rename.from);
         self.moved_to(&rename.from);
@@ -275,23 +233,12 @@ impl KernelView {
         }
     }
 
-    /// Returns the paths of the renamed directories at and below `path` that the replay has left
-    /// without a dentry.
-    pub fn nameless_directories(&self, path: &str) -> Vec<Arc<str>> {
-        let held =
-            self.inodes.within(path).into_iter().filter_map(|number| self.inodes.get(number));
-        let nameless = held.filter(|inode| {
-            inode.shape.is_directory() && self.pending_renames().is_nameless(inode)
-        });
-        nameless.map(|inode| inode.path.clone()).collect()
-    }
-
-    /// Returns whether inotify may report the writes to a file under a name that it no longer has, and
-    /// no queued replay will correct that.
-    pub fn is_misreported(&self, number: InodeNo) -> bool {
-        let is_uncorrected = |inode: &Inode| {
-            inode.unreplayed_renames > 0 && !self.pending_renames().is_moving(inode)
-        };
-        self.inodes.is_retired(number) || self.inodes.get(number).is_some_and(is_uncorrected)
+    fn end_rename(&mut self, rename: &Rename) {
+        let stages = &mut self.renames.stages;
+        let source = stages.moved(rename.zxid).and_then(|moved| moved.source);
+        stages.apply(rename.zxid, Transition::End);
+        if let Some(number) = source.filter(|number| !stages.is_source(*number)) {
+            self.inodes.drop_former_name(number);
+        }
     }
 }

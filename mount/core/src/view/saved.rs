@@ -38,7 +38,7 @@ impl KernelView {
     /// Returns false while it is undecided whether a watch event is an echo, or whether it has
     /// completed a rename.
     pub fn can_save(&self) -> bool {
-        !self.echoes.holds_events() && self.renames.candidate.is_none()
+        !self.echoes.holds_events() && !self.has_rename_candidate()
     }
 
     pub fn save(&self) -> SavedView {

@@ -1,25 +1,49 @@
 //! Queries about remotely renamed inodes, between the watch event and the replay.
 
+use std::sync::Arc;
+
 use znodefs_wire::{Stat, Zxid};
 
-use super::{PendingRename, Renames};
-use crate::cache::inode_table::InodeTable;
+use super::Moved;
 use crate::cache::{Dentry, Inode};
-use crate::events::announcer::Announcer;
 use crate::events::rename_detector::Rename;
+use crate::kernel::InodeNo;
+use crate::view::KernelView;
 
-/// The parts of the view that track remote renames until their replay.
-#[derive(Clone, Copy)]
-pub struct PendingRenames<'a> {
-    pub(super) renames: &'a Renames,
-    pub(super) inodes: &'a InodeTable,
-    pub(super) announcer: &'a Announcer,
+/// Where a renamed inode is on the way to its new dentry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NewName {
+    /// The rename is still to be replayed.
+    Pending,
+    /// The replay has left it without a dentry, although programs may watch it.
+    Missing,
+    /// It has its dentry, needs none, or was never renamed.
+    Settled,
 }
 
-impl<'a> PendingRenames<'a> {
+impl KernelView {
+    /// Returns the paths of the renamed directories at and below `path` that the replay has left
+    /// without a dentry.
+    pub fn nameless_directories(&self, path: &str) -> Vec<Arc<str>> {
+        let held =
+            self.inodes.within(path).into_iter().filter_map(|number| self.inodes.get(number));
+        let nameless = held
+            .filter(|inode| inode.shape.is_directory() && self.new_name(inode) == NewName::Missing);
+        nameless.map(|inode| inode.path.clone()).collect()
+    }
+
+    /// Returns whether inotify may report the writes to a file under a name that it no longer has, and
+    /// no queued replay will correct that.
+    pub fn is_misreported(&self, number: InodeNo) -> bool {
+        let is_uncorrected = |inode: &Inode| {
+            inode.unreplayed_renames > 0 && self.new_name(inode) != NewName::Pending
+        };
+        self.inodes.is_retired(number) || self.inodes.get(number).is_some_and(is_uncorrected)
+    }
+
     /// Returns whether a remote rename has moved the znode `found`, or its directory, while a
     /// lookup waited for the server. `directory` is a clone from before the request.
-    pub fn has_moved_away(self, directory: &Inode, dentry: Dentry, found: &Stat) -> bool {
+    pub fn has_moved_away(&self, directory: &Inode, dentry: Dentry, found: &Stat) -> bool {
         let is_elsewhere = |now: &Inode| now.was_renamed() && now.czxid() != directory.czxid();
         self.inodes.get(directory.number).is_some_and(is_elsewhere)
             || self
@@ -30,12 +54,12 @@ impl<'a> PendingRenames<'a> {
 
     /// Returns the directory inodes that were at `path` before the renames that are still to be
     /// replayed.
-    pub fn former_directories(self, path: &str) -> Vec<&'a Inode> {
-        let pending = self.renames.pending.values().filter(|pending| pending.moves_directories);
+    pub fn former_directories(&self, path: &str) -> Vec<&Inode> {
+        let pending = self.renames.stages.all_moved().filter(|moved| moved.has_directories);
         // Follow the path through the pending renames. The last of them has created its znode.
         let mut now = path.to_string();
         let mut created = None;
-        for PendingRename { rename, .. } in pending {
+        for Moved { rename, .. } in pending {
             if let Some(next) = rename.new_path(&now) {
                 now = next;
                 created = Some(rename.zxid);
@@ -47,40 +71,37 @@ impl<'a> PendingRenames<'a> {
             found.extend(
                 self.inodes
                     .at_path(path)
-                    .filter(|inode| !self.renames.moves_directories(inode.czxid())),
+                    .filter(|inode| !self.renames.stages.has_directories(inode.czxid())),
             );
         }
         found.retain(|inode| inode.shape.is_directory());
         found
     }
 
-    /// Returns whether the rename that has moved an inode is still to be replayed.
-    pub fn is_moving(self, inode: &Inode) -> bool {
-        inode.was_renamed()
-            && (self.renames.moves_directories(inode.czxid())
-                || self.renames.is_source(inode.number))
+    pub(crate) fn new_name(&self, inode: &Inode) -> NewName {
+        let stages = &self.renames.stages;
+        if !inode.was_renamed() {
+            NewName::Settled
+        } else if stages.has_directories(inode.czxid()) || stages.is_source(inode.number) {
+            NewName::Pending
+        } else if inode.is_accessed && !self.inodes.is_named(inode) {
+            NewName::Missing
+        } else {
+            NewName::Settled
+        }
     }
 
     /// Returns the inode that has moved with a remote rename, unless a local call has since removed
     /// or renamed it.
-    pub fn source_of(self, rename: &Rename) -> Option<&'a Inode> {
-        let inode = self.inodes.get(self.renames.pending.get(&rename.zxid)?.source?)?;
+    pub fn rename_source(&self, rename: &Rename) -> Option<&Inode> {
+        let inode = self.inodes.get(self.renames.stages.moved(rename.zxid)?.source?)?;
         let is_last_move = self.announcer.changes.is_renamed(&inode.path);
         (!inode.lifecycle.is_unlinked() && is_last_move).then_some(inode)
     }
 
-    /// Returns whether an inode that programs may watch has no dentry although its rename was
-    /// replayed.
-    pub fn is_nameless(self, inode: &Inode) -> bool {
-        inode.was_renamed()
-            && inode.is_accessed
-            && !self.inodes.is_named(inode)
-            && !self.is_moving(inode)
-    }
-
     /// Returns whether watch events prove that a rename has moved this inode's znode, and not
     /// another znode at the same path.
-    pub(super) fn is_moved_by(self, inode: &Inode, rename: &Rename) -> bool {
+    pub(super) fn is_moved_by(&self, inode: &Inode, rename: &Rename) -> bool {
         let known = inode.existed_at();
         let is_earlier = |zxid: Option<Zxid>| {
             zxid.is_none_or(|deleted| known < deleted && deleted < rename.zxid)

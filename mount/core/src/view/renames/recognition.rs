@@ -2,7 +2,7 @@
 
 use znodefs_wire::filter::Description;
 
-use super::{Candidate, KernelView};
+use super::{Candidate, KernelView, Transition};
 use crate::cache::Inode;
 use crate::cache::inode_table::Replacement;
 use crate::events::echo::ZnodeChange;
@@ -33,7 +33,7 @@ impl KernelView {
                 false
             }
             Detected::Mistake => {
-                self.renames.candidate = None;
+                self.renames.stages.decide();
                 self.announcer.changes.cancel_rename(change.zxid);
                 false
             }
@@ -56,7 +56,9 @@ impl KernelView {
                 let queue = &mut self.announcer.changes;
                 let is_queued =
                     (is_needed || queue.is_exact()) && queue.queue_rename(&rename, change.after);
-                self.renames.candidate = Some(Candidate { rename, replaces });
+                self.renames
+                    .stages
+                    .apply(rename.zxid, Transition::Recognize(Candidate { rename, replaces }));
                 is_queued
             }
         }
