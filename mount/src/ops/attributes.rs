@@ -1,5 +1,7 @@
 //! Changing attributes: `SETATTR` for truncate, touch, chmod and chown.
 
+mod store;
+
 use std::sync::Arc;
 
 use fuser::{Errno, FileAttr, FileType, TimeOrNow};
@@ -9,7 +11,7 @@ use znodefs_mount_core::files::changes::Changes;
 use znodefs_mount_core::files::open_file::Commit;
 use znodefs_mount_core::files::policy::Trigger;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo};
-use znodefs_mount_core::metadata::{Metadata, Times, nanoseconds, staying_closed};
+use znodefs_mount_core::metadata::{Metadata, Times, nanoseconds};
 use znodefs_mount_core::view::aliases::Relayed;
 use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::{Content, Shape, Znode};
@@ -26,6 +28,7 @@ use crate::failure::{Result, require};
 use crate::files::{FileHandle, PendingTimes};
 use crate::kernel::{AttributeChange, file_type};
 use crate::tree::Target;
+pub(super) use store::{set_acl, store};
 
 /// `SETATTR`. `handle` is the file handle of an ftruncate(2).
 pub(crate) async fn setattr(
@@ -384,91 +387,4 @@ async fn set_times(
         metadata.stored_in(&znode.acl)
     });
     if_storable(stored.await)
-}
-
-/// Changes the metadata in the ACL of an inode's znode. Removed files store nothing.
-pub(super) async fn store(
-    fs: &Filesystem,
-    meant: &Inode,
-    change: impl Fn(&Znode) -> Vec<Acl>,
-) -> Result<()> {
-    let number = meant.number;
-    let inode = in_place(fs, meant)?;
-    let mut is_current = false;
-    let reported = fs.cache.reported_state(&inode.path);
-    let mut known =
-        reported.filter(|znode| znode.stat.czxid == inode.czxid()).unwrap_or(inode.znode.clone());
-
-    while inode.is_live() {
-        // An empty ACL stands for one that the mount may not read.
-        require(!known.acl.is_empty(), Errno::EACCES)?;
-        // Drop times that a tool has copied along with another znode's ACL. They are ignored so
-        // far, but would count as this znode's own after any `setACL`.
-        let mut own = known.clone();
-        let metadata = Metadata::of(&known.acl);
-        if metadata.times.is_some_and(|times| times.are_copied(&known.stat)) {
-            own.acl = Metadata { times: None, ..metadata }.stored_in(&known.acl).into();
-        }
-
-        let acl = staying_closed(change(&own), &known.acl, inode.shape == Shape::File);
-        let acl = fs.access.storable(acl, &known.acl);
-        if without_spent_mark(&acl, &known) == without_spent_mark(&own.acl, &known) {
-            if std::mem::replace(&mut is_current, true) {
-                break;
-            }
-            // The cached ACL needs no change, so no conditional request would reveal that it is
-            // outdated. Catch up with the leader and compare again.
-            known = refresh(fs, &inode).await?.znode;
-            continue;
-        }
-
-        let was_set = set_acl(fs, &inode, acl, Some(known.stat.aversion)).await?;
-        let now = fs.cache.inode(number)?.znode.stat;
-        // Stored times are valid for one version of the data, so store them again after a
-        // concurrent write.
-        if was_set && (now.version, now.cversion) == (known.stat.version, known.stat.cversion) {
-            break;
-        }
-
-        match fs
-            .tree
-            .fetch(&inode.path, None)
-            .await?
-            .filter(|found| Target::of(&inode).is(&found.stat))
-        {
-            Some(found) => known = found,
-            None if was_set => break,
-            None => return Err(Target::of(&inode).missing()),
-        }
-        is_current = true;
-    }
-    Ok(())
-}
-
-/// Returns an ACL without the mark "new file" if the znode's data was set, which makes the mark
-/// meaningless.
-fn without_spent_mark(acl: &[Acl], znode: &Znode) -> Vec<Acl> {
-    match Metadata::of(acl) {
-        spent if spent.created.is_some() && znode.stat.version != 0 => {
-            Metadata { created: None, ..spent }.stored_in(acl)
-        }
-        _ => acl.to_vec(),
-    }
-}
-
-/// Sets an ACL, on condition of its version if one is given. Returns false after a concurrent
-/// change.
-pub(super) async fn set_acl(
-    fs: &Filesystem,
-    inode: &Inode,
-    acl: Vec<Acl>,
-    aversion: Option<i32>,
-) -> Result<bool> {
-    let acl = without_spent_mark(&acl, &inode.znode);
-    let asked = fs.cache.moment();
-    let Some(stat) = fs.tree.update_acl(&Target::of(&inode), &acl, aversion).await? else {
-        return Ok(false);
-    };
-    fs.cache.lock().acl_set(asked, inode, acl, stat);
-    Ok(true)
 }

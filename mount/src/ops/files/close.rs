@@ -11,6 +11,7 @@ use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_PROCESS, ThreadId};
 use znodefs_mount_core::locks::registry::{Lock, LockKind};
 use znodefs_mount_core::locks::table::LockKey;
 use znodefs_mount_core::view::calls::Outcome;
+use znodefs_mount_core::znode::OwnZnode;
 
 use super::{closed, commit};
 use crate::caller::Caller;
@@ -70,12 +71,37 @@ pub(crate) async fn release_contenders(
     }
 }
 
-/// The work that remains after the last descriptor of a file was closed.
+/// What remains to do after the last descriptor of a file was closed.
+enum Work {
+    /// Delete the znode of `NAME@fd`, whose data needs no commit.
+    Delete(OwnZnode),
+    /// Commit the file, or report its end to other mounts.
+    Commit,
+    /// Only release its locks.
+    Unlock,
+}
+
+impl Work {
+    /// `ended` are the locks that end with the file.
+    fn of(file: &FileHandle, ended: &[Lock]) -> Option<Work> {
+        if let Some(znode) = ended.iter().find_map(Lock::own_znode) {
+            return Some(Work::Delete(znode));
+        }
+        // The commit of a killed process may still be pending.
+        if file.has_uncommitted() || file.state().awaits_completion() {
+            return Some(Work::Commit);
+        }
+        (!ended.is_empty()).then_some(Work::Unlock)
+    }
+}
+
+/// A `RELEASE` whose work is still to be done.
 pub(crate) struct Closing {
     file: Arc<FileHandle>,
+    work: Work,
     /// The locks that end with the handle. For `NAME@fd`, they include the file's own znode.
     ended: Vec<Lock>,
-    /// Makes later requests about the inode wait for the commit.
+    /// Makes later requests about the inode wait for the change of its znode.
     barrier: Option<Barrier>,
     /// The contenders of the file locks in `ended`.
     held: Vec<LockTicket>,
@@ -93,32 +119,29 @@ pub(crate) fn release(fs: &Filesystem, handle: HandleNo) -> Option<Closing> {
     };
     let held: Vec<_> = ended.iter().flat_map(unlock).collect();
 
-    let deletes_znode = ended.iter().any(|lock| lock.znode().is_some());
-    if deletes_znode {
-        // The znode of `NAME@fd` is about to be deleted, so its data needs no commit. Without
-        // fences, no lock that ends commits it.
+    let Some(work) = Work::of(&file, &ended) else {
+        closed(fs, &file);
+        return None;
+    };
+    if let Work::Delete(_) = work {
+        // Without fences, no lock that ends commits the data.
         *file.fences() = Default::default();
     }
-    // The commit of a killed process may still be pending.
-    let changes = deletes_znode || file.has_uncommitted();
-    let changes = changes || file.state().is_unfinished() || file.state().stream.is_interim;
-    let barrier = changes.then(|| fs.barriers.raise(file.inode));
-
-    let is_due = changes || !ended.is_empty();
-    if !is_due {
-        closed(fs, &file);
-    }
-    is_due.then_some(Closing { file, ended, barrier, held })
+    let barrier = match work {
+        Work::Delete(_) | Work::Commit => Some(fs.barriers.raise(file.inode)),
+        Work::Unlock => None,
+    };
+    Some(Closing { file, work, ended, barrier, held })
 }
 
 /// Finishes a `RELEASE`: commits the file or deletes its znode, and then releases its file locks.
 pub(crate) async fn finish_release(fs: &Filesystem, closing: Closing) {
-    let Closing { file, ended, barrier, held } = closing;
+    let Closing { file, work, ended, barrier, held } = closing;
     for lock in &ended {
         fs.committer.end_lock(lock).await;
     }
 
-    if let Some(znode) = ended.iter().find_map(Lock::own_znode) {
+    if let Work::Delete(znode) = work {
         // Wait for an interim commit in flight, which must not reach the next holder's znode.
         drop(file.committing.lock().await);
         fs.tree.delete_own(znode).await;

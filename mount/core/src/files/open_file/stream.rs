@@ -163,6 +163,11 @@ impl OpenFile {
         self.mode.append && (self.stream.is_log || !(self.starts_empty || self.is_truncating()))
     }
 
+    /// Returns whether other mounts take the file for one that is still being written.
+    pub fn awaits_completion(&self) -> bool {
+        self.is_unfinished() || self.stream.is_interim
+    }
+
     /// Like [`OpenFile::begin_commit`] for a file that stays open. The last `withheld` appended
     /// bytes remain pending.
     pub fn begin_interim_commit(&mut self, withheld: usize) -> Option<Commit> {
