@@ -26,6 +26,10 @@ pub(crate) mod want {
     pub(crate) const WRITE: u16 = 2;
     pub(crate) const SEARCH: u16 = 1;
 
+    pub(super) fn is_covered(wanted: u16, granted: u16) -> bool {
+        granted & wanted == wanted
+    }
+
     pub(crate) fn to_open(flags: i32) -> u16 {
         /// The kernel sets this flag for execve(2). Programs cannot.
         const FMODE_EXEC: i32 = 0x20;
@@ -35,6 +39,24 @@ pub(crate) mod want {
         } else {
             u16::from(mode.read) * READ + u16::from(mode.write) * WRITE
         }
+    }
+}
+
+/// The [permission bits](want) of the three classes in a mode.
+struct ClassBits {
+    owner: u16,
+    group: u16,
+    others: u16,
+}
+
+impl ClassBits {
+    fn of(mode: u16) -> ClassBits {
+        let [owner, group, others] = [6, 3, 0].map(|shift| (mode >> shift) & 0o7);
+        ClassBits { owner, group, others }
+    }
+
+    fn of_anyone(&self) -> u16 {
+        self.owner | self.group | self.others
     }
 }
 
@@ -115,7 +137,8 @@ impl Access {
 
     /// Returns whether a user may enter the mount.
     pub(crate) fn admits(&self, uid: u32) -> bool {
-        self.options.allow_other || uid == self.mounter_uid || self.options.allow_root && uid == 0
+        let is_admitted_root = self.options.allow_root && uid == 0;
+        self.options.allow_other || uid == self.mounter_uid || is_admitted_root
     }
 
     /// Returns whether only the owner and root may enter the root directory.
@@ -137,7 +160,8 @@ impl Access {
     pub(super) fn may_drop(&self, inode: &Inode, mode: Option<u32>) -> bool {
         let shown = self.ownership(&inode.znode.acl, inode.shape.is_directory()).permissions;
         let restricts = mode.is_some_and(|mode| u32::from(shown) & 0o777 & !mode != 0);
-        !(self.has_credentials() || self.options.strict_chmod || restricts && self.options.metadata)
+        let must_hold = restricts && self.options.metadata;
+        !(self.has_credentials() || self.options.strict_chmod || must_hold)
     }
 
     /// Returns whether an ACL may give the mount a permission.
@@ -351,28 +375,33 @@ impl Access {
         acl: &[Acl],
         wanted: u16,
     ) -> Result<()> {
-        let is_directory = shape.is_directory();
         let Ownership { uid, gid, permissions } = self.shown(shape, &Metadata::of(acl), acl);
+        let bits = ClassBits::of(permissions);
         // Only the ACL restricts root. Root may also execute a file that any user may execute.
-        let of_root = self.identities.rights(acl).mode(is_directory) >> 6
-            | u16::from(permissions & 0o111 != 0);
-        let granted = match caller.uid {
-            0 => of_root,
-            user if user == uid || user == self.uid => permissions >> 6,
-            _ if permissions >> 3 & 7 != permissions & 7 && is_in_group(caller, gid).await => {
-                permissions >> 3
-            }
-            _ => permissions,
-        };
+        let of_acl = ClassBits::of(self.identities.rights(acl).mode(shape.is_directory())).owner;
+        let of_root = of_acl | (bits.of_anyone() & want::SEARCH);
 
+        let granted = if caller.uid == 0 {
+            of_root
+        } else if caller.uid == uid || caller.uid == self.uid {
+            bits.owner
+        } else if bits.group != bits.others && is_in_group(caller, gid).await {
+            bits.group
+        } else {
+            bits.others
+        };
+        if want::is_covered(wanted, granted) {
+            return Ok(());
+        }
+
+        // A capability gives at most what root has.
+        require(want::is_covered(wanted, of_root), Errno::EACCES)?;
+        let only_reads = wanted & want::WRITE == 0;
         let is_capable = caller.inspect(move |caller| {
             caller.is_capable(Capability::DacOverride, uid)
-                || wanted & want::WRITE == 0 && caller.is_capable(Capability::DacReadSearch, uid)
+                || (only_reads && caller.is_capable(Capability::DacReadSearch, uid))
         });
-        require(
-            granted & wanted == wanted || of_root & wanted == wanted && is_capable.await,
-            Errno::EACCES,
-        )
+        require(is_capable.await, Errno::EACCES)
     }
 
     /// Checks a caller's access to a directory. For root, and for the mount's owner unless the
@@ -383,9 +412,11 @@ impl Access {
         directory: &Inode,
         wanted: u16,
     ) -> Result<()> {
-        let is_open = caller.uid == 0
-            || caller.uid == self.uid && Metadata::of(&directory.znode.acl).mode.is_none();
-        if is_open { Ok(()) } else { self.check(caller, directory, wanted).await }
+        let has_stored_mode = || Metadata::of(&directory.znode.acl).mode.is_some();
+        if caller.uid == 0 || (caller.uid == self.uid && !has_stored_mode()) {
+            return Ok(());
+        }
+        self.check(caller, directory, wanted).await
     }
 
     /// Checks whether the caller may change the mode, owner or group. The owner cannot give the
@@ -400,16 +431,21 @@ impl Access {
             self.ownership(&inode.znode.acl, inode.shape.is_directory());
         let gives_away = change.uid.is_some_and(|new| new != uid);
         let group = change.gid.unwrap_or(gid);
-        let may_chown = caller.inspect(move |caller| caller.is_capable(Capability::Chown, uid));
-        let is_allowed = caller.uid == 0
-            || self.owns(caller, &inode.znode).await
+        let may_as_owner = async {
+            self.owns(caller, &inode.znode).await
                 && !gives_away
                 && (group == gid || is_in_group(caller, group).await)
-            || change.mode.is_none() && may_chown.await;
+        };
+        let may_by_capability = async {
+            change.mode.is_none()
+                && caller.inspect(move |caller| caller.is_capable(Capability::Chown, uid)).await
+        };
+        require(caller.uid == 0 || may_as_owner.await || may_by_capability.await, Errno::EPERM)?;
+
         // `-o strict_chmod` refuses changes that only mounts would honor, and not the servers.
-        let binds_only_mounts =
-            gives_away || group != gid || change.mode.is_some() && !self.has_credentials();
-        require(is_allowed && !(self.options.strict_chmod && binds_only_mounts), Errno::EPERM)
+        let is_unenforced_mode = change.mode.is_some() && !self.has_credentials();
+        let binds_only_mounts = gives_away || group != gid || is_unenforced_mode;
+        require(!(self.options.strict_chmod && binds_only_mounts), Errno::EPERM)
     }
 
     /// Returns the ACL of a znode after a chmod or chown. `type_bits` is its `S_IFMT`.
@@ -420,9 +456,9 @@ impl Access {
         type_bits: u32,
         change: AttributeChange,
     ) -> Vec<Acl> {
-        let acl = change
-            .mode
-            .map_or(acl.to_vec(), |mode| self.with_mode(acl, directory, mode & 0o7777 | type_bits));
+        let acl = change.mode.map_or(acl.to_vec(), |mode| {
+            self.with_mode(acl, directory, (mode & 0o7777) | type_bits)
+        });
         let mut metadata = Metadata::of(&acl);
         if change.mode.is_none() && type_bits == libc::S_IFREG {
             // chown(2) clears the set-ID bits.
