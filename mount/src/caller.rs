@@ -1,6 +1,6 @@
 //! Facts about the process behind a request, of which the kernel only reports the thread. This is
-//! the only reader of `/proc`. Such a read can wait for the process, so the mount makes it through
-//! [`Caller::inspect`], never on a thread that serves requests or while it holds a mutex. [`execve`]
+//! the only reader of `/proc`, and other modules ask through [`processes::Processes`]. A read can wait
+//! for the process, so it goes through [`processes::inspect`], never on a thread that serves requests or while it holds a mutex. [`execve`]
 //! says which reads wait, and what keeps them from deadlocking with a close.
 //!
 //! # Where the mount depends on who calls
@@ -61,10 +61,10 @@ pub(crate) mod processes;
 pub(crate) mod program;
 pub(crate) mod signals;
 mod system_call;
+mod thread;
 
 use std::fs::File;
 use std::io::Read;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{LazyLock, Once};
 
 use nix::errno::Errno;
@@ -72,9 +72,7 @@ use nix::unistd::Pid;
 use procfs_core::process::{Stat, Status};
 use procfs_core::{FromBufRead, FromRead};
 use serde::{Deserialize, Serialize};
-use znodefs_mount_core::kernel::{InodeNo, NO_PROCESS, NO_THREAD, RawPid, ThreadId};
-
-use crate::kernel::system::share_descriptors;
+use znodefs_mount_core::kernel::{NO_THREAD, RawPid, ThreadId};
 
 /// The user, group and thread behind a request of the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,141 +98,6 @@ impl Caller {
         // Only ID-mapped mounts lack the IDs, and the mount does not negotiate those.
         let [uid, gid] = [request.uid(), request.gid()].map(|id| id.unwrap_or(u32::MAX));
         Caller { uid, gid, thread: ThreadId(request.pid()) }
-    }
-
-    /// Returns a caller of whom only the thread or process is known.
-    pub(crate) fn of_thread(thread: ThreadId) -> Caller {
-        Caller { uid: 0, gid: 0, thread }
-    }
-
-    pub(crate) fn of_process(process: RawPid) -> Caller {
-        Caller::of_thread(ThreadId::main_of(process))
-    }
-
-    /// Runs a function that reads `/proc` on a blocking thread.
-    pub(crate) async fn inspect<T: Default + Send + 'static>(
-        self,
-        read: impl FnOnce(Caller) -> T + Clone + Send + 'static,
-    ) -> T {
-        self.inspect_avoiding(Vec::new(), read).await
-    }
-
-    /// Like [`Caller::inspect`] for the caller of a `FLUSH`, which may be in execve(2).
-    pub(crate) async fn inspect_closer<T: Default + Send + 'static>(
-        self,
-        read: impl FnOnce(Caller) -> T + Clone + Send + 'static,
-    ) -> T {
-        self.inspect_avoiding(vec![self.thread], read).await
-    }
-
-    async fn inspect_avoiding<T: Default + Send + 'static>(
-        self,
-        avoided: Vec<ThreadId>,
-        read: impl FnOnce(Caller) -> T + Clone + Send + 'static,
-    ) -> T {
-        if !exists(self.thread) {
-            return read(Caller { thread: NO_THREAD, ..self });
-        }
-        execve::run(avoided, move || read(self)).await
-    }
-
-    /// Returns whether the caller is a thread of a process.
-    pub(crate) fn belongs_to(self, process: RawPid) -> bool {
-        is_thread_of(process, self.thread)
-    }
-
-    /// Like [`Caller::process`], but first tries two guesses that need no `/proc`: the thread's own
-    /// ID, and the PID that was found last.
-    pub(crate) async fn find_process(self) -> RawPid {
-        static LAST: AtomicU32 = AtomicU32::new(0);
-        let guesses = [self.thread.as_pid(), LAST.load(Ordering::Relaxed)];
-        if let Some(process) = guesses.into_iter().find(|guess| self.belongs_to(*guess)) {
-            return process;
-        }
-        let process = self.inspect(|caller| caller.process()).await;
-        LAST.store(process, Ordering::Relaxed);
-        process
-    }
-
-    /// Returns the PID of the calling thread, or 0 if it is unknown.
-    pub fn process(&self) -> RawPid {
-        status_of(self.thread).map_or(NO_PROCESS, |status| status.tgid as RawPid)
-    }
-
-    /// Returns the PID of the caller's parent, or 0 if it is unknown.
-    pub(crate) fn parent(&self) -> RawPid {
-        status_of(self.thread).map_or(NO_PROCESS, |status| status.ppid as RawPid)
-    }
-
-    /// Returns the name of the calling program.
-    pub(crate) fn command(&self) -> String {
-        read_proc(self.thread, "comm").unwrap_or_default().trim_end().to_string()
-    }
-
-    /// Returns whether the caller belongs to a group, including supplementary ones.
-    pub fn is_in_group(&self, gid: u32) -> bool {
-        self.gid == gid || status_of(self.thread).is_some_and(|status| status.groups.contains(&gid))
-    }
-
-    /// Returns whether the caller has a capability for the files of a user, who must exist in the
-    /// caller's user namespace.
-    pub fn is_capable(&self, capability: Capability, owner: u32) -> bool {
-        let users = || read_proc(self.thread, "uid_map").unwrap_or_default();
-        // A line of `uid_map` is "inside outside count".
-        let maps_owner = |line: &str| {
-            let mut numbers = line.split_whitespace().skip(1).map(|text| text.parse::<u32>().ok());
-            Some(owner.checked_sub(numbers.next()??)? < numbers.next()??)
-        };
-        status_of(self.thread).is_some_and(|status| status.capeff >> capability as u32 & 1 == 1)
-            && users().lines().any(|line| maps_owner(line) == Some(true))
-    }
-
-    /// Returns whether the calling process has an open descriptor of this inode, as far as that can
-    /// be determined. A descriptor that is being closed does not count.
-    pub fn has_open(&self, inode: InodeNo) -> bool {
-        self.find_open(inode).unwrap_or(true)
-    }
-
-    /// Like [`Caller::has_open`]; `None` if it is unknown.
-    pub(crate) fn find_open(&self, inode: InodeNo) -> Option<bool> {
-        match descriptors::find(self.thread, inode, |_| true).ok()? {
-            // Linux before 5.14 does not show the inode.
-            Some(open) => open.inode.map(|_| true),
-            None => Some(false),
-        }
-    }
-
-    /// Returns whether the calling process has a descriptor of this inode at this offset.
-    pub(crate) fn is_at(&self, inode: InodeNo, offset: u64) -> bool {
-        let found = descriptors::find(self.thread, inode, |open| open.position == Some(offset));
-        matches!(found, Ok(Some(_)))
-    }
-
-    /// Returns whether no thread of this process has the inode open any more.
-    pub(crate) fn has_closed(&self, inode: InodeNo) -> bool {
-        // Threads usually share their descriptors, and one scan then covers them all.
-        let mut scanned = None;
-        let has_closed = |thread| {
-            let shares = |other| {
-                execve::unless_avoided(&[other, thread], || share_descriptors(other, thread))
-            };
-            if scanned.and_then(shares) == Some(true) {
-                return true;
-            }
-            scanned = Some(thread);
-            Caller::of_thread(thread).find_open(inode) == Some(false)
-        };
-        let threads = threads_of(self.thread);
-        !exists(self.thread) || !threads.is_empty() && threads.into_iter().all(has_closed)
-    }
-
-    /// Returns whether a shell may have redirected output of the caller to this inode: one of the
-    /// descriptors 0 to 9 has it open only for writing.
-    pub fn is_redirected_to(&self, inode: InodeNo) -> bool {
-        let mut low = (0..10).filter_map(|number| descriptors::read(self.thread, number));
-        is_in_proc(self.thread)
-            && low
-                .any(|open| open.inode == Some(inode) && open.access_mode() == Some(libc::O_WRONLY))
     }
 }
 
@@ -335,62 +198,4 @@ pub(crate) fn is_thread_of(process: RawPid, thread: ThreadId) -> bool {
 pub(crate) fn exists(thread: ThreadId) -> bool {
     thread != NO_THREAD
         && nix::sys::signal::kill(Pid::from_raw(thread.0 as i32), None) != Err(Errno::ESRCH)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn supplementary_groups_count() {
-        let caller =
-            Caller { uid: 1, gid: u32::MAX, thread: ThreadId::main_of(std::process::id()) };
-        assert!(
-            nix::unistd::getgroups().unwrap().iter().all(|gid| caller.is_in_group(gid.as_raw()))
-        );
-        assert!(!caller.is_in_group(u32::MAX - 1));
-        assert!(Caller { uid: 1, gid: 5, thread: NO_THREAD }.is_in_group(5));
-        assert!(!Caller { uid: 1, gid: 5, thread: NO_THREAD }.is_in_group(4));
-    }
-
-    #[test]
-    fn the_process_of_a_thread_is_its_thread_group() {
-        let main = std::process::id();
-        let thread = nix::unistd::gettid().as_raw() as u32;
-        assert_ne!(thread, main, "tests run on threads of their own");
-        assert!(
-            is_thread_of(main, ThreadId::main_of(main))
-                && !is_thread_of(thread, ThreadId::main_of(thread))
-                && !is_thread_of(0, ThreadId(0))
-        );
-        assert_eq!(Caller { uid: 0, gid: 0, thread: ThreadId::main_of(thread) }.process(), main);
-        assert_eq!(Caller { uid: 0, gid: 0, thread: ThreadId::main_of(main) }.process(), main);
-        assert_eq!(Caller { uid: 0, gid: 0, thread: NO_THREAD }.process(), 0);
-    }
-
-    #[test]
-    fn a_thread_whose_name_is_cut_inside_a_character_has_a_process() {
-        nix::sys::prctl::set_name(c") Z:\n(обработчик").unwrap();
-        let thread = nix::unistd::gettid().as_raw() as u32;
-        assert_eq!(
-            stat_of(ThreadId::main_of(thread)).unwrap().ppid,
-            nix::unistd::getppid().as_raw()
-        );
-        assert_eq!(
-            Caller { uid: 0, gid: 0, thread: ThreadId::main_of(thread) }.process(),
-            std::process::id()
-        );
-    }
-
-    #[test]
-    fn an_open_file_is_found_until_it_is_closed() {
-        use std::os::unix::fs::MetadataExt;
-        let caller =
-            Caller { uid: 0, gid: 0, thread: ThreadId(nix::unistd::gettid().as_raw() as u32) };
-        let file = tempfile::tempfile().unwrap();
-        let inode = file.metadata().unwrap().ino();
-        assert!(caller.has_open(InodeNo(inode)));
-        drop(file);
-        assert!(!caller.has_open(InodeNo(inode)));
-    }
 }

@@ -17,10 +17,11 @@ pub use znodefs_mount_core::locks::table::LockKey;
 pub use znodefs_mount_core::naming::NAME_LENGTH_MAX;
 pub use znodefs_mount_core::process::{Opening, ProcessId, TICK};
 
-pub use crate::caller::Caller;
 pub use crate::caller::descriptors::Scans;
+pub use crate::caller::output::WrittenFile;
 pub use crate::caller::process::Proc;
 pub use crate::caller::processes::{Processes, RemovalCall};
+pub use crate::caller::{Caller, Capability};
 pub use crate::fuse::interruption::Signals;
 use crate::fuse::replay;
 pub use crate::kernel::system::SystemTimer;

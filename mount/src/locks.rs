@@ -108,7 +108,7 @@ impl Locks {
     ) -> Locks {
         let registry = Arc::<Mutex<Registry, order::Registry>>::default();
         Locks {
-            queues: Queues::new(&tree, registry.clone()),
+            queues: Queues::new(&tree, registry.clone(), processes.clone()),
             tree,
             registry,
             processes,

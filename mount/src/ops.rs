@@ -106,7 +106,7 @@ impl Filesystem {
         let prefetcher = Prefetcher::new(Reader::new(tree.accepting_stale(), cache.clone()));
 
         Filesystem {
-            access: Access::new(&options, identities.clone()),
+            access: Access::new(&options, identities.clone(), locks.processes.clone()),
             committer: Arc::new(Committer::new(
                 tree.clone(),
                 cache.clone(),

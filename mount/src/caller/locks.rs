@@ -7,7 +7,8 @@ use procfs_core::process::{Stat, StatFlags};
 use znodefs_mount_core::kernel::{InodeNo, RawPid, ThreadId};
 use znodefs_mount_core::process::{Job, TICK};
 
-use super::{Caller, descriptors, is_in_proc, numbers_in, stat_of, status_of};
+use super::thread::process_of;
+use super::{descriptors, is_in_proc, is_thread_of, numbers_in, stat_of, status_of};
 
 /// Commands that create a lock for the script that runs them, and exit.
 const TOOLS: [&str; 6] = ["mkdir", "ln", "mktemp", "dd", "sudo", "timeout"];
@@ -15,38 +16,33 @@ const TOOLS: [&str; 6] = ["mkdir", "ln", "mktemp", "dd", "sudo", "timeout"];
 /// The maximum number of tools and subshells between a call and its script.
 const DEPTH_MAX: usize = 8;
 
-impl Caller {
-    /// Returns `PID:PROGRAM` of the script for which the caller acts, or else of the caller.
-    pub(crate) fn script(&self) -> Option<String> {
-        // A tool acts for its parent, and so does a subshell: a fork with its parent's name.
-        let acts_for = |child: &Stat| {
-            let is_tool = TOOLS.contains(&&*child.comm);
-            let is_forked = child.flags & StatFlags::PF_FORKNOEXEC.bits() != 0;
-            let parent =
-                (is_tool || is_forked).then(|| stat_of(ThreadId::main_of(child.ppid as u32)))?;
-            parent.filter(|parent| is_tool || parent.comm == child.comm)
-        };
-        let guess = self.thread.as_pid();
-        let own = if self.belongs_to(guess) { guess } else { self.process() };
-        let script = std::iter::successors(stat_of(ThreadId::main_of(own)), acts_for)
-            .take(DEPTH_MAX)
-            .last()?;
-        Some(format!("{}:{}", script.pid, script.comm))
-    }
-
-    /// Returns the inodes of the caller's descriptors for which the kernel itself keeps a lock.
-    /// `/proc/locks` omits a lock in a container once the `flock` that has taken it has exited.
-    pub(crate) fn local_locks(self) -> HashSet<InodeNo> {
-        if !is_in_proc(self.thread) {
-            return HashSet::new();
-        }
-        let Ok(all) = descriptors::scan(self.thread) else { return HashSet::new() };
-        all.flatten().filter(|open| open.has_lock).filter_map(|open| open.inode).collect()
-    }
+pub(super) fn script(thread: ThreadId) -> Option<String> {
+    // A tool acts for its parent, and so does a subshell: a fork with its parent's name.
+    let acts_for = |child: &Stat| {
+        let is_tool = TOOLS.contains(&&*child.comm);
+        let is_forked = child.flags & StatFlags::PF_FORKNOEXEC.bits() != 0;
+        let parent =
+            (is_tool || is_forked).then(|| stat_of(ThreadId::main_of(child.ppid as u32)))?;
+        parent.filter(|parent| is_tool || parent.comm == child.comm)
+    };
+    let guess = thread.as_pid();
+    let own = if is_thread_of(guess, thread) { guess } else { process_of(thread) };
+    let script =
+        std::iter::successors(stat_of(ThreadId::main_of(own)), acts_for).take(DEPTH_MAX).last()?;
+    Some(format!("{}:{}", script.pid, script.comm))
 }
 
-pub(crate) fn job_of(process: Caller) -> Option<Job> {
-    let Stat { pid, ppid, pgrp: group, .. } = stat_of(process.thread)?;
+pub(super) fn local_locks(thread: ThreadId) -> HashSet<InodeNo> {
+    // `/proc/locks` omits a lock in a container once the `flock` that has taken it has exited.
+    if !is_in_proc(thread) {
+        return HashSet::new();
+    }
+    let Ok(all) = descriptors::scan(thread) else { return HashSet::new() };
+    all.flatten().filter(|open| open.has_lock).filter_map(|open| open.inode).collect()
+}
+
+pub(crate) fn job_of(script: ThreadId) -> Option<Job> {
+    let Stat { pid, ppid, pgrp: group, .. } = stat_of(script)?;
     let ticks = znodefs::recipe::boot_time().as_millis() / TICK.as_millis();
     let load = std::fs::read_to_string("/proc/loadavg").ok()?;
     let last_pid = load.split_whitespace().last()?.parse().ok()?;

@@ -7,7 +7,9 @@ use znodefs_mount_core::kernel::{RawPid, ThreadId};
 use znodefs_mount_core::process::{Opening, TICK};
 
 use super::descriptors::{self, Open};
-use super::{Caller, is_in_proc, read_proc, stat_of, threads_of};
+use super::processes::Processes;
+use super::program::is_shell;
+use super::{is_in_proc, read_proc, stat_of, threads_of};
 
 /// Standard output and standard error.
 const OUTPUTS: [u32; 2] = [1, 2];
@@ -17,7 +19,7 @@ const SAVED_MIN: u32 = 10;
 
 /// What identifies a writable open file in proc_pid_fdinfo(5).
 #[derive(Clone, Copy)]
-pub(crate) struct WrittenFile {
+pub struct WrittenFile {
     pub opening: Opening,
     /// Whether the file has `O_APPEND`. Only set to tell it from other open files of the inode,
     /// since fcntl(2) can change the flag.
@@ -51,18 +53,18 @@ impl WrittenFile {
             && matches!(descriptors::find(thread, self.opening.inode, matches), Ok(Some(_)))
     }
 
-    pub(crate) fn is_open_in(self, Caller { thread, .. }: Caller) -> bool {
+    pub(super) fn is_open_in(self, thread: ThreadId) -> bool {
         self.is_output_of(thread) || self.has_other(thread, |_| true)
     }
 
     /// Returns whether the caller has the file as standard output or error, and as no other
     /// descriptor.
-    pub(crate) fn is_only_output_of(self, Caller { thread, .. }: Caller) -> bool {
+    pub(super) fn is_only_output_of(self, thread: ThreadId) -> bool {
         self.is_output_of(thread) && !self.has_other(thread, |_| true)
     }
 
     /// Returns a new child of the opener that has the file as its output, or has yet to call exec.
-    pub(crate) fn find_child(self) -> Option<RawPid> {
+    pub(super) fn find_child(self, processes: &dyn Processes) -> Option<RawPid> {
         let opened = (self.opening.time.as_millis() / TICK.as_millis()) as u64;
         let is_new = |child: &RawPid| {
             stat_of(ThreadId::main_of(*child)).is_none_or(|stat| stat.starttime >= opened)
@@ -72,19 +74,21 @@ impl WrittenFile {
             let newest = children.split_whitespace().rev().filter_map(|pid| pid.parse().ok());
             // Search twice: the child is running, and a concurrent dup2(2) can hide the descriptor
             // from one pass.
-            newest.take_while(is_new).find(|child| (0..2).any(|_| self.is_left_to(*child)))
+            newest
+                .take_while(is_new)
+                .find(|child| (0..2).any(|_| self.is_left_to(processes, *child)))
         })
     }
 
     /// Returns whether a child has the file as its output, or only holds it aside: with
     /// `FD_CLOEXEC` before its exec, or as a shell's saved output.
-    fn is_left_to(self, child: RawPid) -> bool {
+    fn is_left_to(self, processes: &dyn Processes, child: RawPid) -> bool {
         // Only a shell that was started with exec counts. A forked subshell's descriptors from 10
         // up are inherited, as from `exec {fd}> f`, and are not its saved output.
         let is_script = || {
             stat_of(ThreadId::main_of(child))
                 .is_some_and(|stat| stat.flags & StatFlags::PF_FORKNOEXEC.bits() == 0)
-                && Caller::of_process(child).is_shell()
+                && is_shell(processes, ThreadId::main_of(child))
         };
         let is_moved = |open: &Open| {
             open.flags.is_some_and(|flags| flags & libc::O_CLOEXEC != 0)

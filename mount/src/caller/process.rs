@@ -1,5 +1,6 @@
 //! The [`Processes`] of this machine, from `/proc`. PIDs are those of the mount's PID namespace.
 
+use std::collections::HashSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +16,17 @@ use znodefs_mount_core::kernel::{InodeNo, NO_PROCESS, RawPid, ThreadId};
 use znodefs_mount_core::process::{Job, Opening, ProcessId, TICK};
 
 use super::descriptors::Scans;
-use super::locks::{find_orphan, job_of};
+use super::locks::{self, find_orphan, job_of};
+use super::output::WrittenFile;
 use super::processes::{Processes, RemovalCall};
 use super::system_call::{
     has_path_argument, is_removing, only_creates, only_reads, removal_call, wants_process_lock,
     writes_at_path,
 };
-use super::{Caller, execve, exists, is_thread_of, numbers_in, stat_of, status_of, warn_invisible};
+use super::{
+    Caller, Capability, execve, exists, is_thread_of, mounts, numbers_in, stat_of, status_of,
+    thread, warn_invisible,
+};
 use crate::kernel::Waiting;
 use crate::kernel::mutex::Mutex;
 use crate::kernel::system::pidfd_open;
@@ -80,11 +85,78 @@ impl Processes for Proc {
         is_thread_of(pid, thread)
     }
 
+    fn exists(&self, thread: ThreadId) -> bool {
+        exists(thread)
+    }
+
+    fn process_of(&self, thread: ThreadId) -> RawPid {
+        thread::process_of(thread)
+    }
+
+    fn parent_of(&self, thread: ThreadId) -> RawPid {
+        thread::parent_of(thread)
+    }
+
+    fn command(&self, thread: ThreadId) -> String {
+        thread::command(thread)
+    }
+
+    fn arguments(&self, thread: ThreadId) -> Vec<String> {
+        thread::arguments(thread)
+    }
+
+    fn script(&self, thread: ThreadId) -> Option<String> {
+        locks::script(thread)
+    }
+
+    fn is_in_group(&self, thread: ThreadId, gid: u32) -> bool {
+        thread::is_in_group(thread, gid)
+    }
+
+    fn is_capable(&self, thread: ThreadId, capability: Capability, owner: u32) -> bool {
+        thread::is_capable(thread, capability, owner)
+    }
+
+    fn find_open(&self, thread: ThreadId, inode: InodeNo) -> Option<bool> {
+        thread::find_open(thread, inode)
+    }
+
+    fn has_closed(&self, thread: ThreadId, inode: InodeNo) -> bool {
+        thread::has_closed(thread, inode)
+    }
+
+    fn is_at(&self, thread: ThreadId, inode: InodeNo, offset: u64) -> bool {
+        thread::is_at(thread, inode, offset)
+    }
+
+    fn is_redirected_to(&self, thread: ThreadId, inode: InodeNo) -> bool {
+        thread::is_redirected_to(thread, inode)
+    }
+
+    fn has_written_file(&self, thread: ThreadId, file: WrittenFile) -> bool {
+        file.is_open_in(thread)
+    }
+
+    fn is_only_output(&self, thread: ThreadId, file: WrittenFile) -> bool {
+        file.is_only_output_of(thread)
+    }
+
+    fn find_writing_child(&self, file: WrittenFile) -> Option<RawPid> {
+        file.find_child(self)
+    }
+
+    fn local_locks(&self, thread: ThreadId) -> HashSet<InodeNo> {
+        locks::local_locks(thread)
+    }
+
+    fn has_bind_mount(&self, thread: ThreadId, device: u64, name: &str) -> bool {
+        mounts::has_bind_mount(thread, device, name)
+    }
+
     fn lineage(&self, thread: ThreadId) -> Vec<ProcessId> {
         let mut lineage = Vec::new();
         let is_main_thread = is_thread_of(thread.as_pid(), thread);
-        let mut pid =
-            if is_main_thread { thread.as_pid() } else { Caller::of_thread(thread).process() };
+        let mut pid = if is_main_thread { thread.as_pid() } else { self.process_of(thread) };
         while pid != NO_PROCESS && lineage.len() < DEPTH_MAX {
             let Some(process) = self.read(pid) else {
                 // With hidepid, the process exists, but its start time and parent are unknown.
@@ -202,7 +274,7 @@ impl Processes for Proc {
     }
 
     fn job_of(&self, script: ProcessId) -> Option<Job> {
-        job_of(Caller::of_process(script.pid))
+        job_of(ThreadId::main_of(script.pid))
     }
 
     fn find_orphan(&self, job: Job) -> Option<ProcessId> {

@@ -1,7 +1,9 @@
 //! Recognizes a few programs, such as `tar` and `mkdir -p`, by name and command line, where their
 //! system calls do not show their intent.
 
-use super::{Caller, read_proc};
+use znodefs_mount_core::kernel::ThreadId;
+
+use super::processes::Processes;
 
 /// A program that the mount recognizes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -70,66 +72,63 @@ impl Program {
     }
 }
 
-impl Caller {
-    pub(crate) fn program(self) -> Program {
-        Program::of(&self.command(), &|| self.arguments())
-    }
+pub(crate) fn program(processes: &dyn Processes, thread: ThreadId) -> Program {
+    Program::of(&processes.command(thread), &|| processes.arguments(thread))
+}
 
-    /// Returns whether the caller copies a file whose name its user has not given as the target.
-    pub(crate) fn copies_name(self, name: &str, is_exclusive: bool) -> bool {
-        if self.program() != Program::Copier {
-            return false;
-        }
-        let arguments = self.arguments();
-        // tar names its archive anywhere, and creates only its members exclusively. The other
-        // arguments of cp are sources.
-        if self.command().ends_with("tar") {
-            return is_exclusive || !arguments.iter().any(|argument| argument.ends_with(name));
-        }
-        let target = arguments.iter().rfind(|argument| !argument.starts_with('-'));
-        target.and_then(|path| path.trim_end_matches('/').rsplit('/').next()) != Some(name)
+/// Returns whether the caller copies a file whose name its user has not given as the target.
+pub(crate) fn copies_name(
+    processes: &dyn Processes,
+    thread: ThreadId,
+    name: &str,
+    is_exclusive: bool,
+) -> bool {
+    if program(processes, thread) != Program::Copier {
+        return false;
     }
+    let arguments = processes.arguments(thread);
+    // tar names its archive anywhere, and creates only its members exclusively. The other
+    // arguments of cp are sources.
+    if processes.command(thread).ends_with("tar") {
+        return is_exclusive || !arguments.iter().any(|argument| argument.ends_with(name));
+    }
+    let target = arguments.iter().rfind(|argument| !argument.starts_with('-'));
+    target.and_then(|path| path.trim_end_matches('/').rsplit('/').next()) != Some(name)
+}
 
-    /// Returns whether the caller is rm(1) without `-r`.
-    pub(crate) fn removes_only_files(self) -> bool {
-        self.command() == "rm" && !has_option(&self.arguments(), &['r', 'R'], "recursive")
-    }
+/// Returns whether the caller is rm(1) without `-r`.
+pub(crate) fn removes_only_files(processes: &dyn Processes, thread: ThreadId) -> bool {
+    processes.command(thread) == "rm"
+        && !has_option(&processes.arguments(thread), &['r', 'R'], "recursive")
+}
 
-    /// Returns whether the caller is a command such as `rmdir name/tmp`, which has `name` only as a
-    /// parent directory in its operands.
-    pub(crate) fn removes_only_below(self, name: &str) -> bool {
-        if !matches!(&*self.command(), "rm" | "rmdir" | "unlink") {
-            return false;
-        }
-        // 0 if an operand ends with the name.
-        let depth =
-            |path: &String| path.trim_end_matches('/').rsplit('/').position(|part| part == name);
-        self.arguments().iter().skip(1).filter_map(depth).min() > Some(0)
+/// Returns whether the caller is a command such as `rmdir name/tmp`, which has `name` only as a
+/// parent directory in its operands.
+pub(crate) fn removes_only_below(processes: &dyn Processes, thread: ThreadId, name: &str) -> bool {
+    if !matches!(&*processes.command(thread), "rm" | "rmdir" | "unlink") {
+        return false;
     }
+    // 0 if an operand ends with the name.
+    let depth =
+        |path: &String| path.trim_end_matches('/').rsplit('/').position(|part| part == name);
+    processes.arguments(thread).iter().skip(1).filter_map(depth).min() > Some(0)
+}
 
-    /// Returns whether the caller is `rm -f`, which does not report a missing file.
-    pub(crate) fn removes_silently(self) -> bool {
-        self.command() == "rm" && has_option(&self.arguments(), &['f'], "force")
-    }
+/// Returns whether the caller is `rm -f`, which does not report a missing file.
+pub(crate) fn removes_silently(processes: &dyn Processes, thread: ThreadId) -> bool {
+    processes.command(thread) == "rm" && has_option(&processes.arguments(thread), &['f'], "force")
+}
 
-    /// Returns whether the caller is a shell. Uses the command line, which begins with the
-    /// interpreter, since `comm` is the script's name.
-    pub(crate) fn is_shell(self) -> bool {
-        const SHELLS: [&str; 9] =
-            ["sh", "ash", "bash", "dash", "fish", "ksh", "ksh93", "mksh", "zsh"];
-        let arguments = self.arguments();
-        let mut names = arguments.iter().filter_map(|path| path.rsplit('/').next());
-        // The `argv[0]` of a login shell begins with `-`.
-        names
-            .find(|name| !is_multi_call(name))
-            .is_some_and(|name| SHELLS.contains(&name.trim_start_matches('-')))
-    }
-
-    /// Returns the command line, with the name of the program.
-    pub(super) fn arguments(self) -> Vec<String> {
-        let line = read_proc(self.thread, "cmdline").unwrap_or_default();
-        line.split_terminator('\0').map(String::from).collect()
-    }
+/// Returns whether the caller is a shell. Uses the command line, which begins with the
+/// interpreter, since `comm` is the script's name.
+pub(crate) fn is_shell(processes: &dyn Processes, thread: ThreadId) -> bool {
+    const SHELLS: [&str; 9] = ["sh", "ash", "bash", "dash", "fish", "ksh", "ksh93", "mksh", "zsh"];
+    let arguments = processes.arguments(thread);
+    let mut names = arguments.iter().filter_map(|path| path.rsplit('/').next());
+    // The `argv[0]` of a login shell begins with `-`.
+    names
+        .find(|name| !is_multi_call(name))
+        .is_some_and(|name| SHELLS.contains(&name.trim_start_matches('-')))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use procfs_core::process::{Stat, StatFlags, Status};
 use znodefs_mount_core::kernel::{NO_THREAD, ThreadId};
 
 use super::interrupt::Interrupt;
-use super::{Caller, exists, read_proc, stat_of, status_of, threads_of};
+use super::{execve, exists, read_proc, stat_of, status_of, threads_of};
 
 /// The interval between checks of a waiting thread, and the time that a call gets in any case.
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -105,7 +105,7 @@ async fn wait_for(thread: ThreadId, mut next_pause: impl FnMut(&Signals) -> Opti
     let mut next = Some(INTERVAL);
     while let Some(pause) = next {
         tokio::time::sleep(pause).await;
-        next = match Caller::of_thread(thread).inspect(read_state).await {
+        next = match inspect_state(thread).await {
             Some(signals) => next_pause(&signals),
             // `/proc` may hide the thread (hidepid), or the mount may be out of descriptors.
             None => exists(thread).then_some(pause),
@@ -113,9 +113,16 @@ async fn wait_for(thread: ThreadId, mut next_pause: impl FnMut(&Signals) -> Opti
     }
 }
 
+async fn inspect_state(thread: ThreadId) -> Option<Signals> {
+    if !exists(thread) {
+        return None;
+    }
+    execve::run(Vec::new(), move || read_state(thread)).await
+}
+
 /// Reads the signal state of a thread, which keeps its ID until its request is answered. Hundreds
 /// of waiters are checked several times a second, for which parsing a whole [`Status`] is too slow.
-fn read_state(Caller { thread, .. }: Caller) -> Option<Signals> {
+fn read_state(thread: ThreadId) -> Option<Signals> {
     let status = read_proc(thread, "status")?;
     // Reading `stat` waits for a running execve(2). On older kernels, that may in turn wait for
     // this mount to close a file.

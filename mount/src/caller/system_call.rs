@@ -8,7 +8,8 @@ use znodefs_mount_core::kernel::ThreadId;
 
 use super::execve::unless_avoided;
 use super::processes::RemovalCall;
-use super::{Caller, read_proc};
+use super::read_proc;
+use super::thread::{arguments, command};
 
 #[cfg(target_arch = "x86_64")]
 const RENAMEAT: libc::c_long = libc::SYS_renameat;
@@ -169,11 +170,11 @@ pub(super) fn removal_call(thread: ThreadId) -> Option<RemovalCall> {
 /// which the kernel rejects without a request; or it is the stat(2) after whose failure uutils and
 /// BusyBox give up.
 pub(super) fn is_removing(thread: ThreadId, name: &str) -> bool {
-    if !matches!(&*Caller::of_thread(thread).command(), "rm" | "rmdir" | "unlink") {
+    if !matches!(&*command(thread), "rm" | "rmdir" | "unlink") {
         return false;
     }
     let call = SystemCall::of(thread);
-    let arguments = Caller::of_thread(thread).arguments();
+    let arguments = arguments(thread);
     let has_as_parent =
         |path: &String| path.trim_end_matches('/').rsplit('/').skip(1).any(|parent| parent == name);
     // If `/proc` shows the call, only the two cases above count. In `rm name name/f`, the stat(2)

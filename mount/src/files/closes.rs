@@ -17,8 +17,10 @@ use znodefs_mount_core::process::Opening;
 
 use super::FileHandle;
 use super::commit::{CommitContext, Committer};
+use crate::caller::Caller;
 use crate::caller::output::WrittenFile;
-use crate::caller::{Caller, exists};
+use crate::caller::processes::{Processes, inspect_closer, inspect_thread};
+use crate::caller::program::is_shell;
 
 /// What remains of an open file in the process that closes a descriptor of it.
 #[derive(Default)]
@@ -35,29 +37,35 @@ enum Remains {
 
 impl Remains {
     /// Inspects the opener's close of a write-only file that the opener has not written.
-    fn of_unwritten(caller: Caller, file: WrittenFile) -> Remains {
-        if file.is_only_output_of(caller) {
+    fn of_unwritten(processes: &dyn Processes, closer: ThreadId, file: WrittenFile) -> Remains {
+        if processes.is_only_output(closer, file) {
             Remains::Output
-        } else if caller.has_open(file.opening.inode) {
+        } else if processes.find_open(closer, file.opening.inode) != Some(false) {
             Remains::Descriptors
         } else {
-            file.find_child().map_or(Remains::Nothing, Remains::Child)
+            processes.find_writing_child(file).map_or(Remains::Nothing, Remains::Child)
         }
     }
 
     /// Inspects a close of a shell's `> f`. `writer` is the thread that has written last.
-    fn of_redirection(caller: Caller, file: WrittenFile, writer: Option<ThreadId>) -> Remains {
+    fn of_redirection(
+        processes: &dyn Processes,
+        closer: ThreadId,
+        file: WrittenFile,
+        writer: Option<ThreadId>,
+    ) -> Remains {
         // `/proc` may hide the descriptors of an exiting process, which has none.
-        if file.is_open_in(caller) {
+        if processes.has_written_file(closer, file) {
             return Remains::Descriptors;
         }
         // In `a | b > f`, ksh closes `f` while its child still writes, so the commit waits for the
         // child. In `{ date; daemon & } > f` the last writer has exited, and the file is complete.
-        let is_complete = writer.is_some_and(|writer| writer == caller.thread || !exists(writer));
+        let is_complete =
+            writer.is_some_and(|writer| writer == closer || !processes.exists(writer));
         if is_complete {
             return Remains::Nothing;
         }
-        file.find_child().map_or(Remains::Nothing, Remains::Child)
+        processes.find_writing_child(file).map_or(Remains::Nothing, Remains::Child)
     }
 }
 
@@ -67,12 +75,13 @@ const NO_SHELL_VALIDITY: Duration = Duration::from_secs(1);
 impl Committer {
     /// Records who writes a file, which decides what its closes mean.
     pub(crate) async fn written_by(&self, caller: Caller, file: &FileHandle) {
+        let processes = &self.locks.processes;
         let (usage, opener) = {
             let state = file.state();
             (state.usage, state.opener())
         };
         let usage = match usage {
-            Usage::Unknown if !caller.belongs_to(opener.as_pid()) => return,
+            Usage::Unknown if !processes.is_thread_of(opener.as_pid(), caller.thread) => return,
             Usage::Unknown if self.is_shell(opener).await => Usage::ShellDescriptor,
             Usage::Unknown => Usage::Direct,
             Usage::Redirection { .. } => Usage::Redirection { writer: Some(caller.thread) },
@@ -88,7 +97,7 @@ impl Committer {
         if self.tree.options().no_stream || known == process && now < since + NO_SHELL_VALIDITY {
             return false;
         }
-        let is_shell = Caller::of_thread(process).inspect(Caller::is_shell).await;
+        let is_shell = inspect_thread(&self.locks.processes, process, is_shell).await;
         if !is_shell {
             *self.no_shell.lock() = (process, now);
         }
@@ -112,7 +121,8 @@ impl Committer {
 
         // After `exec >> log`, each command closes the inherited descriptor. Such a close does not
         // wait for an interim commit in flight.
-        let is_inherited = file.state().stream.is_interim && last_close.decide(file).is_none();
+        let is_inherited =
+            file.state().stream.is_interim && self.decide(last_close, file).is_none();
         if !is_inherited && !file.state().is_changed() {
             // Wait for a commit that another process may have started: if it fails, its changes
             // return to the buffer, and this close must commit them.
@@ -131,29 +141,35 @@ impl Committer {
             has_advanced: has_siblings && has_data,
         };
 
-        let matters = last_close.decide(file) != other_close.decide(file);
+        let (processes, closer, inode) =
+            (&self.locks.processes, caller.thread, written.opening.inode);
+        let find_open = || {
+            inspect_closer(processes, closer, move |processes, closer| {
+                processes.find_open(closer, inode)
+            })
+        };
+        let matters = self.decide(last_close, file) != self.decide(other_close, file);
         let remains = match usage {
-            Usage::Unknown if !mode.read && caller.belongs_to(opener.as_pid()) => {
-                caller.inspect_closer(move |caller| Remains::of_unwritten(caller, written)).await
+            Usage::Unknown if !mode.read && processes.is_thread_of(opener.as_pid(), closer) => {
+                inspect_closer(processes, closer, move |processes, closer| {
+                    Remains::of_unwritten(processes, closer, written)
+                })
+                .await
             }
-            Usage::ShellDescriptor if other_close.decide(file).is_some() => {
-                let inode = written.opening.inode;
-                let is_open = caller.inspect_closer(move |caller| caller.find_open(inode)).await;
-                if is_open == Some(true) {
+            Usage::ShellDescriptor if self.decide(other_close, file).is_some() => {
+                if find_open().await == Some(true) {
                     return CommitContext { trigger: Trigger::CloseOfDuplicate, ..other_close };
                 }
                 Remains::Descriptors
             }
             _ if !matters => Remains::Descriptors,
             Usage::Redirection { writer } => {
-                caller
-                    .inspect_closer(move |caller| Remains::of_redirection(caller, written, writer))
-                    .await
+                inspect_closer(processes, closer, move |processes, closer| {
+                    Remains::of_redirection(processes, closer, written, writer)
+                })
+                .await
             }
-            _ => {
-                let inode = written.opening.inode;
-                return close(caller.inspect_closer(move |caller| !caller.has_open(inode)).await);
-            }
+            _ => return close(find_open().await == Some(false)),
         };
 
         match remains {

@@ -39,7 +39,6 @@ use super::close_queue::CloseQueue;
 use super::file_handle::Fences;
 use super::{FileHandle, OpenFiles};
 use crate::cache::{Arrival, Cache};
-use crate::caller::is_thread_of;
 use crate::failure::{Failure, Result};
 use crate::kernel::mutex::{Mutex, order};
 use crate::locks::Locks;
@@ -56,21 +55,6 @@ pub(crate) struct CommitContext<'a> {
     pub thread: ThreadId,
     /// The open file through which the call was made.
     pub named: Option<&'a FileHandle>,
-}
-
-impl CommitContext<'_> {
-    /// Returns who gets the error if the policy commits this handle, and `None` if it does not.
-    pub(crate) fn decide(self, file: &FileHandle) -> Option<ErrorRecipient> {
-        let CommitContext { trigger, thread, named } = self;
-        let state = file.state();
-        let opener = state.opener();
-        let matters = state.is_changed() || state.stream.is_interim;
-        let is_known = thread != NO_THREAD && opener != NO_THREAD && matters;
-        let is_callers =
-            is_known.then(|| opener == thread || is_thread_of(opener.as_pid(), thread));
-        let is_named = named.is_some_and(|named| std::ptr::eq(named, file));
-        decide(trigger, &state, Relation { is_named, is_callers })
-    }
 }
 
 /// What a write or a truncation does to the earlier content of a file.
@@ -146,6 +130,24 @@ impl Committer {
         }
     }
 
+    /// Returns who gets the error if the policy commits this handle, and `None` if it does not.
+    pub(crate) fn decide(
+        &self,
+        context: CommitContext<'_>,
+        file: &FileHandle,
+    ) -> Option<ErrorRecipient> {
+        let CommitContext { trigger, thread, named } = context;
+        let state = file.state();
+        let opener = state.opener();
+        let matters = state.is_changed() || state.stream.is_interim;
+        let is_known = thread != NO_THREAD && opener != NO_THREAD && matters;
+        let is_callers = is_known.then(|| {
+            opener == thread || self.locks.processes.is_thread_of(opener.as_pid(), thread)
+        });
+        let is_named = named.is_some_and(|named| std::ptr::eq(named, file));
+        decide(trigger, &state, Relation { is_named, is_callers })
+    }
+
     pub(crate) fn commits(&self) -> u64 {
         self.commits.load(Ordering::Relaxed)
     }
@@ -194,7 +196,7 @@ impl Committer {
             // `cp -p` of an empty file: there is no data to commit, but the times must be stored.
             Box::pin(self.finish_empty(file)).await;
         }
-        let Some(recipient) = context.decide(file) else { return Ok(()) };
+        let Some(recipient) = self.decide(context, file) else { return Ok(()) };
         // Boxed, since most calls commit nothing and should not pay for the size of this future.
         match Box::pin(self.commit_in_order(file, context.trigger, recipient)).await {
             Err(_) if recipient == ErrorRecipient::Writer => Ok(()),
@@ -219,7 +221,7 @@ impl Committer {
             CommitContext { trigger: Trigger::LaterChange, thread: NO_THREAD, named: Some(file) };
         for other in self.files.of(file.inode) {
             let is_earlier = other.was_emptied_before(file) && file.state().is_modifying();
-            if is_earlier && let Some(recipient) = context.decide(&other) {
+            if is_earlier && let Some(recipient) = self.decide(context, &other) {
                 // After a failure the other handle keeps its changes, and its own close reports the
                 // error.
                 let _ = self.commit_alone(&other, context.trigger, recipient).await;

@@ -3,11 +3,14 @@
 //! length, except while a program changes the file through `O_RDWR`: the kernel has one `i_size`
 //! for all processes, and that program relies on it.
 
+use std::sync::Arc;
+
 use znodefs_mount_core::files::open_file::OpenMode;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_THREAD, ThreadId};
 
 use super::OpenFiles;
-use crate::caller::{Caller, is_thread_of};
+use crate::caller::Caller;
+use crate::caller::processes::{Processes, find_process, inspect_thread};
 
 /// The facts about an open file, copied so that no lock is held while `/proc` is read.
 struct Lengths {
@@ -25,6 +28,7 @@ impl OpenFiles {
     /// one.
     pub(crate) async fn length_seen_by(
         &self,
+        processes: &Arc<dyn Processes>,
         caller: Caller,
         handle: Option<HandleNo>,
         inode: InodeNo,
@@ -40,8 +44,13 @@ impl OpenFiles {
             if file.mode.write
                 && let Some(pending) = file.pending
             {
-                let is_redirected = caller.inspect(move |caller| caller.is_redirected_to(inode));
-                if file.mode.read || caller.belongs_to(file.opener.as_pid()) || is_redirected.await
+                let is_redirected =
+                    inspect_thread(processes, caller.thread, move |processes, thread| {
+                        processes.is_redirected_to(thread, inode)
+                    });
+                if file.mode.read
+                    || processes.is_thread_of(file.opener.as_pid(), caller.thread)
+                    || is_redirected.await
                 {
                     return pending;
                 }
@@ -53,16 +62,17 @@ impl OpenFiles {
             }
         }
 
-        let writes =
-            files.iter().any(|file| file.mode.write && caller.belongs_to(file.opener.as_pid()));
+        let writes = files.iter().any(|file| {
+            file.mode.write && processes.is_thread_of(file.opener.as_pid(), caller.thread)
+        });
         if writes || files.iter().all(|file| file.held.is_none_or(|held| held == length)) {
             return length;
         }
         // The `GETATTR` of fstat(2) has no file handle, and Node.js and Go make the call from any
         // thread. If the process is reading several versions, report the longest, so that no read
         // is cut short.
-        let process = caller.find_process().await;
-        let own = files.iter().filter(|file| is_thread_of(process, file.opener));
+        let process = find_process(processes, caller.thread).await;
+        let own = files.iter().filter(|file| processes.is_thread_of(process, file.opener));
         own.filter_map(|file| file.held).max().unwrap_or(length)
     }
 
@@ -94,6 +104,7 @@ impl OpenFiles {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::caller::process::Proc;
     use crate::files::FileHandle;
     use znodefs_mount_core::files::open_file::OpenFile;
     use znodefs_mount_core::process::Opening;
@@ -101,8 +112,15 @@ mod tests {
     #[tokio::test]
     async fn a_writing_process_sees_the_length_with_its_pending_changes() {
         let (files, own) = (OpenFiles::default(), std::process::id());
+        let processes: Arc<dyn Processes> = Arc::new(Proc::default());
         let seen = |process, inode| {
-            files.length_seen_by(Caller::of_process(process), None, InodeNo(inode), 3)
+            files.length_seen_by(
+                &processes,
+                Caller { uid: 0, gid: 0, thread: ThreadId(process) },
+                None,
+                InodeNo(inode),
+                3,
+            )
         };
         let state = OpenFile::created(OpenMode::of(libc::O_WRONLY), ThreadId::main_of(own));
         let handle = files.insert(

@@ -6,6 +6,7 @@ use znodefs_mount_core::files::open_file::usage::EarlyLook;
 
 use super::FileHandle;
 use crate::caller::Caller;
+use crate::caller::processes::Processes;
 
 impl FileHandle {
     /// Records that a program reads the file without seeing this handle's uncommitted changes.
@@ -18,9 +19,9 @@ impl FileHandle {
 
     /// Like [`FileHandle::value_seen`] for a stat(2). The writer's own calls do not count, since
     /// they show its buffered length.
-    pub(crate) fn attributes_seen(&self, caller: Caller) {
+    pub(crate) fn attributes_seen(&self, processes: &dyn Processes, caller: Caller) {
         let is_writable = self.state().mode().write;
-        if is_writable && !caller.belongs_to(self.opening.thread.as_pid()) {
+        if is_writable && !processes.is_thread_of(self.opening.thread.as_pid(), caller.thread) {
             self.value_seen();
         }
     }

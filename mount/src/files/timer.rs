@@ -37,7 +37,7 @@ impl Committer {
     pub(crate) async fn commit_logs(&self, inode: InodeNo, named: Option<&FileHandle>) {
         let context = CommitContext { trigger: Trigger::OtherUse, thread: NO_THREAD, named };
         let mut logs = self.files.of(inode);
-        logs.retain(|file| context.decide(file).is_some());
+        logs.retain(|file| self.decide(context, file).is_some());
         logs.sort_by_cached_key(|file| file.last_change());
         for log in logs {
             if self.is_served() && !self.tree.options().no_stream {

@@ -21,7 +21,7 @@ use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_PROCESS, RawPid, RequestI
 use znodefs_mount_core::locks::registry::{Lock, Registry};
 use znodefs_mount_core::locks::table::{LockKey, LockPlan, LockTable, Range, Unlocked};
 
-use crate::caller::Caller;
+use crate::caller::processes::{Processes, inspect_thread};
 use crate::caller::signals::interrupted;
 use crate::failure::{Failure, Result, require};
 use crate::kernel::mutex::{Mutex, MutexGuard, order};
@@ -90,6 +90,7 @@ struct SharedQueues {
     table: Mutex<LockTable, order::LockTable>,
     take_over: TakeOverState,
     host: String,
+    processes: Arc<dyn Processes>,
     /// When this mount last created a contender in each lock queue, by the queue's path.
     entered: Mutex<LruCache<String, Duration>>,
     registry: Arc<Mutex<Registry, order::Registry>>,
@@ -98,13 +99,18 @@ struct SharedQueues {
 }
 
 impl Queues {
-    pub(super) fn new(tree: &Tree, registry: Arc<Mutex<Registry, order::Registry>>) -> Queues {
+    pub(super) fn new(
+        tree: &Tree,
+        registry: Arc<Mutex<Registry, order::Registry>>,
+        processes: Arc<dyn Processes>,
+    ) -> Queues {
         let host = nix::sys::utsname::uname()
             .map_or_else(|_| "localhost".into(), |name| name.nodename().to_string_lossy().into());
         let shared = SharedQueues {
             table: Mutex::default(),
             take_over: TakeOverState::default(),
             host,
+            processes,
             entered: Mutex::new(LruCache::new(ENTERED_MAX)),
             registry,
             is_refusal_logged: AtomicBool::new(false),
@@ -135,7 +141,11 @@ impl Queues {
     }
 
     async fn queue_of(&self, znode_path: &str, process: RawPid) -> LockQueue<Tree> {
-        let command = Caller::of_process(process).inspect(|caller| caller.command());
+        let command = inspect_thread(
+            &self.shared.processes,
+            ThreadId::main_of(process),
+            |processes, thread| processes.command(thread),
+        );
         self.queue(znode_path, &format!("{process}:{}", command.await))
     }
 
@@ -277,7 +287,12 @@ impl Queues {
     ) -> bool {
         while is_held() {
             self.tree.sleep(CLOSE_INTERVAL).await;
-            if Caller::of_process(process).inspect(move |caller| caller.has_closed(inode)).await {
+            let has_closed = inspect_thread(
+                &self.shared.processes,
+                ThreadId::main_of(process),
+                move |processes, thread| processes.has_closed(thread, inode),
+            );
+            if has_closed.await {
                 break;
             }
         }

@@ -9,7 +9,6 @@ use znodefs_mount_core::locks::holder::Holder;
 use znodefs_mount_core::locks::registry::{Fence, Lock, LockId, LockKind};
 
 use super::Locks;
-use crate::caller::Caller;
 use crate::caller::processes::inspect;
 
 /// The refused processes, by lock and PID.
@@ -54,7 +53,9 @@ impl Locks {
                 if self.refusals.lock().contains_key(&(fence.id, pid)) {
                     continue;
                 }
-                let program = inspect(&self.processes, move |_| Caller::of_process(pid).command());
+                let program = inspect(&self.processes, move |processes| {
+                    processes.command(ThreadId::main_of(pid))
+                });
                 let program = program.await;
                 self.refusals.lock().insert((fence.id, pid), Refusal { program, holder });
             }

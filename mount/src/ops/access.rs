@@ -2,6 +2,7 @@
 
 pub(super) mod privacy;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
@@ -15,6 +16,7 @@ use znodefs_mount_core::metadata::permission::ProvedIdentities;
 use znodefs_mount_core::metadata::{CONFINED, Metadata};
 use znodefs_mount_core::znode::{Shape, Znode};
 
+use crate::caller::processes::{Processes, inspect_thread};
 use crate::caller::{Caller, Capability};
 use crate::failure::{Result, require};
 use crate::kernel::AttributeChange;
@@ -93,6 +95,7 @@ pub(super) struct Ownership {
 pub(crate) struct Access {
     options: MountOptions,
     identities: ProvedIdentities,
+    processes: Arc<dyn Processes>,
     /// The default owner and group.
     uid: u32,
     gid: u32,
@@ -107,12 +110,17 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    pub(super) fn new(options: &MountOptions, identities: ProvedIdentities) -> Access {
+    pub(super) fn new(
+        options: &MountOptions,
+        identities: ProvedIdentities,
+        processes: Arc<dyn Processes>,
+    ) -> Access {
         let mounter_uid = nix::unistd::geteuid().as_raw();
         let mounter_gid = nix::unistd::getegid().as_raw();
         Access {
             options: options.clone(),
             identities,
+            processes,
             uid: options.uid.unwrap_or(mounter_uid),
             gid: options.gid.unwrap_or(mounter_gid),
             mounter_uid,
@@ -349,7 +357,7 @@ impl Access {
     /// Returns whether the caller may change a file's attributes.
     pub(super) async fn owns(&self, caller: Caller, znode: &Znode) -> bool {
         let owner = Metadata::of(&znode.acl).uid.unwrap_or(self.uid);
-        let is_capable = caller.inspect(move |caller| caller.is_capable(Capability::Fowner, owner));
+        let is_capable = self.is_capable(caller, Capability::Fowner, owner);
         self.is_owner(caller) || owner == caller.uid || is_capable.await
     }
 
@@ -385,7 +393,7 @@ impl Access {
             of_root
         } else if caller.uid == uid || caller.uid == self.uid {
             bits.owner
-        } else if bits.group != bits.others && is_in_group(caller, gid).await {
+        } else if bits.group != bits.others && self.is_in_group(caller, gid).await {
             bits.group
         } else {
             bits.others
@@ -397,10 +405,11 @@ impl Access {
         // A capability gives at most what root has.
         require(want::is_covered(wanted, of_root), Errno::EACCES)?;
         let only_reads = wanted & want::WRITE == 0;
-        let is_capable = caller.inspect(move |caller| {
-            caller.is_capable(Capability::DacOverride, uid)
-                || (only_reads && caller.is_capable(Capability::DacReadSearch, uid))
-        });
+        let is_capable =
+            inspect_thread(&self.processes, caller.thread, move |processes, thread| {
+                processes.is_capable(thread, Capability::DacOverride, uid)
+                    || (only_reads && processes.is_capable(thread, Capability::DacReadSearch, uid))
+            });
         require(is_capable.await, Errno::EACCES)
     }
 
@@ -434,11 +443,10 @@ impl Access {
         let may_as_owner = async {
             self.owns(caller, &inode.znode).await
                 && !gives_away
-                && (group == gid || is_in_group(caller, group).await)
+                && (group == gid || self.is_in_group(caller, group).await)
         };
         let may_by_capability = async {
-            change.mode.is_none()
-                && caller.inspect(move |caller| caller.is_capable(Capability::Chown, uid)).await
+            change.mode.is_none() && self.is_capable(caller, Capability::Chown, uid).await
         };
         require(caller.uid == 0 || may_as_owner.await || may_by_capability.await, Errno::EPERM)?;
 
@@ -473,8 +481,36 @@ impl Access {
     pub(crate) fn check_writable(&self) -> Result<()> {
         require(!self.options.read_only, Errno::EROFS)
     }
+
+    async fn is_in_group(&self, caller: Caller, gid: u32) -> bool {
+        caller.gid == gid
+            || inspect_thread(&self.processes, caller.thread, move |processes, thread| {
+                processes.is_in_group(thread, gid)
+            })
+            .await
+    }
+
+    async fn is_capable(&self, caller: Caller, capability: Capability, owner: u32) -> bool {
+        inspect_thread(&self.processes, caller.thread, move |processes, thread| {
+            processes.is_capable(thread, capability, owner)
+        })
+        .await
+    }
 }
 
-async fn is_in_group(caller: Caller, gid: u32) -> bool {
-    caller.gid == gid || caller.inspect(move |caller| caller.is_in_group(gid)).await
+#[cfg(test)]
+mod tests {
+    use znodefs_mount_core::kernel::NO_THREAD;
+
+    use super::*;
+    use crate::caller::process::Proc;
+
+    #[tokio::test]
+    async fn an_invisible_caller_is_in_its_own_group() {
+        let access =
+            Access::new(&MountOptions::default(), Default::default(), Arc::new(Proc::default()));
+        let caller = Caller { uid: 1, gid: 5, thread: NO_THREAD };
+        assert!(access.is_in_group(caller, 5).await);
+        assert!(!access.is_in_group(caller, 4).await);
+    }
 }

@@ -19,8 +19,8 @@ use znodefs_mount_core::znode::Znode;
 
 use super::Filesystem;
 use crate::caller::Caller;
-use crate::caller::processes::inspect;
-use crate::caller::program::Program;
+use crate::caller::processes::{inspect, inspect_thread};
+use crate::caller::program::{Program, program};
 use crate::failure::{Failure, Result};
 use crate::locks::warnings::Topic;
 pub(super) use next_job::{left_behind, note_lookup};
@@ -50,8 +50,9 @@ pub(super) fn is_area(fs: &Filesystem, directory: InodeNo) -> bool {
 
 /// Returns whether a caller's exclusive creation in a lock area is a lock. It is not for commands
 /// such as `mkdir -p`, which accept an existing name, nor for those that copy files.
-pub(super) async fn takes_lock(caller: Caller) -> bool {
-    !matches!(caller.inspect(Caller::program).await, Program::Idempotent | Program::Copier)
+pub(super) async fn takes_lock(fs: &Filesystem, caller: Caller) -> bool {
+    let program = inspect_thread(&fs.locks.processes, caller.thread, program).await;
+    !matches!(program, Program::Idempotent | Program::Copier)
 }
 
 /// Returns whether `/proc` shows a thread in mkdir(2) or a similar call in a lock area. Its

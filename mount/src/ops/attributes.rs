@@ -127,7 +127,8 @@ fn incomplete_file(fs: &Filesystem, caller: Caller, inode: &Inode) -> Option<Arc
     });
     let [file] = files.as_slice() else { return None };
     let state = file.state();
-    let is_callers = state.opener() == caller.thread || caller.belongs_to(state.opener().as_pid());
+    let is_callers = state.opener() == caller.thread
+        || fs.locks.processes.is_thread_of(state.opener().as_pid(), caller.thread);
     let is_whole = state.is_writing_whole() || state.is_unfinished();
     let is_buffered = !state.is_written_through() && !file.is_committing();
     (is_callers && is_whole && is_buffered && inode.is_live()).then(|| file.clone())
@@ -180,7 +181,9 @@ async fn truncate(fs: &Filesystem, caller: Caller, meant: &Inode, size: u64) -> 
 
     fs.cache.lock().record(Outcome::Shown(number, &content));
     for mut state in fs.files.of(number).iter().map(|file| file.state()) {
-        if state.mode().write && caller.belongs_to(state.opener().as_pid()) {
+        if state.mode().write
+            && fs.locks.processes.is_thread_of(state.opener().as_pid(), caller.thread)
+        {
             state.forget_value();
         }
     }

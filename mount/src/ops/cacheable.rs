@@ -187,7 +187,7 @@ pub(crate) async fn known_attributes(
     handle: Option<HandleNo>,
 ) -> Option<FileAttr> {
     for file in fs.files.of(inode) {
-        file.attributes_seen(caller);
+        file.attributes_seen(&*fs.locks.processes, caller);
     }
 
     let [opened, looked] = [Act::Opened, Act::LookedUp]

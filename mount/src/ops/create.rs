@@ -26,7 +26,8 @@ use super::lookup::{LookupReply, directory_to_change, entry, lookup};
 use super::{Filesystem, area};
 use crate::cache::recent::Act;
 use crate::caller::Caller;
-use crate::caller::program::Program;
+use crate::caller::processes::inspect_thread;
+use crate::caller::program::{Program, copies_name, program};
 use crate::failure::{Failure, Result, Unless, require};
 use crate::locks::take_back::{Claim, Origin};
 use crate::locks::warnings::Topic;
@@ -90,9 +91,9 @@ impl NewFile<'_> {
     }
 
     /// Turns an exclusive creation without a suffix into a lock if its directory is a lock area.
-    async fn apply_lock_area(&mut self, caller: Caller, directory: &Znode) {
+    async fn apply_lock_area(&mut self, fs: &Filesystem, caller: Caller, directory: &Znode) {
         let is_in_area = is_lock_area(&directory.acl);
-        self.is_area_lock = is_in_area && area::takes_lock(caller).await;
+        self.is_area_lock = is_in_area && area::takes_lock(fs, caller).await;
         self.is_area = is_in_area && !self.is_area_lock && self.is_directory();
         self.suffix.ephemeral = self.is_area_lock;
         self.suffix.container = self.is_area_lock && self.is_directory();
@@ -100,15 +101,14 @@ impl NewFile<'_> {
 
     /// Returns the lock that the creation asks for. `> web1@eph` and `mkdir -p web1@eph` accept an
     /// existing name, and so ask for none.
-    async fn claim(&self, caller: Caller, requested: &str) -> Option<Claim> {
+    async fn claim(&self, fs: &Filesystem, caller: Caller, requested: &str) -> Option<Claim> {
         let NewFile { suffix, is_area_lock, .. } = *self;
-        let may_exclude = suffix.is_ephemeral() || suffix.is_limited() && !suffix.sequential;
+        let may_exclude = suffix.is_ephemeral() || (suffix.is_limited() && !suffix.sequential);
+        let program = inspect_thread(&fs.locks.processes, caller.thread, program);
         let is_lock = is_area_lock
             || suffix.process.is_some()
             || suffix.file_descriptor
-            || may_exclude
-                && self.exclusive
-                && caller.inspect(Caller::program).await != Program::Idempotent;
+            || (may_exclude && self.exclusive && program.await != Program::Idempotent);
         let origin = if is_area_lock { Origin::Area } else { Origin::Suffix };
         is_lock.then(|| Claim { requested: requested.into(), suffix, origin })
     }
@@ -317,13 +317,17 @@ fn check_spelling(fs: &Filesystem, NewFile { directory, requested, .. }: &NewFil
 /// Refuses a suffix that is only the end of a copied file's name. The copy of `backup@fd` would
 /// vanish, and that of `root@container` get another name.
 pub(super) async fn check_not_copied(
+    fs: &Filesystem,
     caller: Caller,
     directory: &Inode,
     name: &OsStr,
     is_exclusive: bool,
 ) -> Result<()> {
     let text = name.to_string_lossy().into_owned();
-    if caller.inspect(move |caller| caller.copies_name(&text, is_exclusive)).await {
+    let is_copied = inspect_thread(&fs.locks.processes, caller.thread, move |processes, thread| {
+        copies_name(processes, thread, &text, is_exclusive)
+    });
+    if is_copied.await {
         let reason = "the name of a copied file ends in a suffix (to keep the name, double its @)";
         return Err(invalid(directory, name, reason));
     }
@@ -341,7 +345,7 @@ async fn create_in_place(
     if is_plain {
         check_spelling(fs, new)?;
     } else {
-        check_not_copied(caller, &new.directory, new.requested, new.exclusive).await?;
+        check_not_copied(fs, caller, &new.directory, new.requested, new.exclusive).await?;
     }
     if is_plain && !new.is_directory() {
         let path = path::join(&new.directory.path, &new.znode_name);
@@ -351,7 +355,7 @@ async fn create_in_place(
         let reported = fs.cache.reported_state(&new.directory.path);
         let known = reported.filter(|znode| new.directory.is(&znode.stat));
         let known = known.unwrap_or_else(|| new.directory.znode.clone());
-        new.apply_lock_area(caller, &known).await;
+        new.apply_lock_area(fs, caller, &known).await;
         new.parent = Target::with_acl(&new.directory.path, &known.stat);
         if let Some(created) = create_znode(fs, caller, new).await.unless(ErrorCode::BadVersion)? {
             return Ok(created);
@@ -359,7 +363,7 @@ async fn create_in_place(
 
         // The directory's ACL has changed. Decide again with the current one.
         let present = Box::pin(refresh(fs, &new.directory)).await?;
-        new.apply_lock_area(caller, &present.znode).await;
+        new.apply_lock_area(fs, caller, &present.znode).await;
         new.parent = Target::of(&present);
         new.directory = present;
     }
@@ -397,7 +401,7 @@ async fn create_znode(
     let acl = if new.is_area { as_lock_area(&acl, &Stat::default()) } else { acl };
     let mut request = CreateRequest::new(&requested, data.clone(), acl, mode, ttl_ms);
 
-    let claim = new.claim(caller, &requested).await;
+    let claim = new.claim(fs, caller, &requested).await;
     let is_registration = claim.is_none();
     fs.locks.wait_out_doubt(&requested).await?;
 

@@ -28,7 +28,7 @@ use super::files::{self, Opened};
 use super::lookup::refresh::{NO_INODE, refresh_all};
 use super::lookup::{self, LookupReply, retry_if_renamed};
 use crate::caller::Caller;
-use crate::caller::processes::inspect;
+use crate::caller::processes::{inspect, inspect_thread};
 use crate::failure::{Failure, Result, require};
 use policy::Refuse;
 pub(crate) use policy::Request;
@@ -441,5 +441,9 @@ impl EstaleCheck<'_> {
 /// Returns whether a call certainly names an inode by a path, and not by a descriptor.
 pub(super) async fn is_by_path(fs: &Filesystem, caller: Caller, inode: InodeNo) -> bool {
     inspect(&fs.locks.processes, move |processes| processes.has_path_argument(caller.thread)).await
-        || !caller.inspect(move |caller| caller.has_open(inode)).await
+        || inspect_thread(&fs.locks.processes, caller.thread, move |processes, thread| {
+            processes.find_open(thread, inode)
+        })
+        .await
+            == Some(false)
 }

@@ -29,7 +29,7 @@ use super::lookup::{request_content, update_inode};
 use super::{Filesystem, area};
 use crate::cache::recent::Act;
 use crate::caller::Caller;
-use crate::caller::mounts::has_bind_mount;
+use crate::caller::processes::{find_process, inspect_thread};
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::FileHandle;
 use crate::files::commit::{ChangeEffect, CommitContext, EXPIRIES_MAX};
@@ -79,7 +79,11 @@ pub(crate) async fn commit(
 /// Returns the PID of a caller, or `NO_PROCESS`.
 pub(super) async fn process_of(fs: &Filesystem, caller: Caller) -> RawPid {
     let is_main_thread = fs.locks.processes.is_thread_of(caller.thread.as_pid(), caller.thread);
-    if is_main_thread { caller.thread.as_pid() } else { caller.find_process().await }
+    if is_main_thread {
+        caller.thread.as_pid()
+    } else {
+        find_process(&fs.locks.processes, caller.thread).await
+    }
 }
 
 /// Returns who counts as the opener of a file: the process of a writer, or the thread of a reader.
@@ -173,7 +177,7 @@ async fn commit_before_open(
     if mode.read {
         let context = CommitContext { trigger: Trigger::Open, thread: caller.thread, named: None };
         for file in fs.files.of(number) {
-            if context.decide(&file).is_none() {
+            if fs.committer.decide(context, &file).is_none() {
                 file.value_seen();
             }
         }
@@ -296,7 +300,10 @@ pub(crate) async fn extend_for_reader(
 ) {
     let length = value.len();
     let future = fs.files.future_length(number, length);
-    if future == length || fs.files.length_seen_by(caller, None, number, length).await == length {
+    if future == length
+        || fs.files.length_seen_by(&fs.locks.processes, caller, None, number, length).await
+            == length
+    {
         fs.cache.extend(number, value).await;
         // A writer's next fstat(2) sets `i_size` back to the length with its buffered changes.
         fs.cache.truncated(number, future);
@@ -353,7 +360,10 @@ pub(crate) async fn open_removed(
 async fn warn_of_bind_mount(fs: &Filesystem, caller: Caller, Inode { name, path, .. }: &Inode) {
     let Some(&device) = fs.locks.device.get() else { return };
     let name = name.clone();
-    if caller.inspect(move |caller| has_bind_mount(caller.thread, device, &name)).await
+    if inspect_thread(&fs.locks.processes, caller.thread, move |processes, thread| {
+        processes.has_bind_mount(thread, device, &name)
+    })
+    .await
         && fs.locks.is_due(Topic::BoundFile, path)
     {
         tracing::warn!(
@@ -516,7 +526,10 @@ pub(super) async fn show_appends_to(fs: &Filesystem, caller: Caller, inode: Inod
         let version = fs.cache.inodes().get(inode).map(|inode| inode.znode.stat.version);
         let outdated = version.and_then(|version| file.state().unread_length(version));
         if let Some(length) = outdated
-            && caller.inspect(move |caller| caller.is_at(inode, length as u64)).await
+            && inspect_thread(&fs.locks.processes, caller.thread, move |processes, thread| {
+                processes.is_at(thread, inode, length as u64)
+            })
+            .await
         {
             file.state().skipped_to_end();
         }

@@ -19,7 +19,8 @@ use super::lock_znode::given_back;
 use super::names::{fences_at, has_fence, path_of};
 use super::{Filesystem, area};
 use crate::caller::Caller;
-use crate::caller::processes::{RemovalCall, inspect};
+use crate::caller::processes::{RemovalCall, inspect, inspect_thread};
+use crate::caller::program::removes_only_files;
 use crate::failure::{Failure, Result};
 
 /// What a change does to a name in a directory.
@@ -81,7 +82,7 @@ async fn retaken_in_area(
     let path = path_of(fs, (parent, name))?;
     let was_lock = fs.locks.registry().at(&path).next().is_some();
     let has_suffix = name.to_str().is_some_and(naming::has_suffix);
-    (!was_lock || has_suffix || Box::pin(area::takes_lock(caller)).await).then_some(path)
+    (!was_lock || has_suffix || Box::pin(area::takes_lock(fs, caller)).await).then_some(path)
 }
 
 /// Ends the fence of a lost znode, if the caller is its holder.
@@ -111,7 +112,9 @@ async fn give_back_if_lost(fs: &Filesystem, caller: Caller, (parent, name): (Ino
         processes.count_open(*processes.lineage(caller.thread).first()?, device, opening)
     });
     // The `rm` of uutils 0.12 opens the parent directory even without `-r`.
-    if count.await > Some(0) && !caller.inspect(Caller::removes_only_files).await {
+    if count.await > Some(0)
+        && !inspect_thread(&fs.locks.processes, caller.thread, removes_only_files).await
+    {
         give_back(fs, caller, &path).await;
     }
 }

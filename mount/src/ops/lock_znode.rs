@@ -20,7 +20,7 @@ use znodefs_mount_core::process::ProcessId;
 
 use super::Filesystem;
 use crate::caller::Caller;
-use crate::caller::processes::{Processes, inspect};
+use crate::caller::processes::{Processes, inspect, inspect_thread};
 use crate::failure::{Failure, Result};
 use crate::files::commit::Committer;
 use crate::kernel::Waiting;
@@ -76,11 +76,18 @@ pub(super) async fn describe_holder(
     caller: Caller,
     named: Option<RawPid>,
 ) -> String {
-    let who = match named.map(Caller::of_process) {
+    let processes = &fs.locks.processes;
+    let who = match named {
         Some(named) => {
-            Some(named.inspect(|named| format!("{}:{}", named.thread, named.command())).await)
+            let describe = |processes: &dyn Processes, thread| {
+                format!("{thread}:{}", processes.command(thread))
+            };
+            Some(inspect_thread(processes, ThreadId::main_of(named), describe).await)
         }
-        None => caller.inspect(|caller| caller.script()).await,
+        None => {
+            inspect_thread(processes, caller.thread, |processes, thread| processes.script(thread))
+                .await
+        }
     };
     fs.locks.queues.identifier(who.as_deref().unwrap_or(UNKNOWN_HOLDER))
 }

@@ -210,7 +210,9 @@ pub(crate) async fn seen_by(
     };
     with_size(
         attributes,
-        fs.files.length_seen_by(caller, handle, InodeNo(attributes.ino.0), length).await,
+        fs.files
+            .length_seen_by(&fs.locks.processes, caller, handle, InodeNo(attributes.ino.0), length)
+            .await,
     )
 }
 

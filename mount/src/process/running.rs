@@ -12,6 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use znodefs::client::ConnectString;
 use znodefs::program::service_manager;
+use znodefs_mount_core::kernel::ThreadId;
 
 use super::channel::Channel;
 use super::cli::{Access, Listen, MountSource};
@@ -26,8 +27,10 @@ use super::stop_signals::{STOP_STEP_LIMIT, StopSignals, within_limit};
 use super::take_over::predecessor::{self, ServingMount, TakeOverListener};
 use super::take_over::successor::{self, TakenOver};
 use super::{idle, mountpoint, session};
+use crate::caller::Capability;
 use crate::caller::mounts::{Automount, MountEntry, mounts_at};
-use crate::caller::{Caller, Capability};
+use crate::caller::process::Proc;
+use crate::caller::processes::Processes;
 use crate::fuse::session::{ClientService, EventStream};
 use crate::fuse::{Served, Watching, serve};
 use crate::inotify::supervisor::ReplayHelper;
@@ -159,11 +162,11 @@ impl<'a> RunningMount<'a> {
     /// Warns if programs will miss events for remote changes.
     pub(super) async fn check_events(&self) {
         let invocation = &self.plan.invocation;
-        let root = Caller::of_process(std::process::id());
+        let own = ThreadId::main_of(std::process::id());
         // Only root can have CAP_FOWNER, so a warning would not help other users.
         let lacks_fowner = invocation.options.access != Access::Owner
             && nix::unistd::geteuid().is_root()
-            && !root.is_capable(Capability::Fowner, 0);
+            && !Proc::default().is_capable(own, Capability::Fowner, 0);
         let check = self.kernel.mount.served.check_replay(lacks_fowner);
         let limit = invocation.options.connect_timeout();
         let Ok(Some(defect)) = tokio::time::timeout(limit, check).await else { return };

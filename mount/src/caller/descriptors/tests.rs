@@ -11,9 +11,9 @@ use std::time::Duration;
 use znodefs_mount_core::process::Opening;
 
 use super::*;
-use crate::caller::Caller;
 use crate::caller::process::Proc;
 use crate::caller::processes::Processes;
+use crate::caller::thread::{find_open, has_closed};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Reads {
@@ -47,15 +47,15 @@ fn new_file() -> (File, Option<u64>, InodeNo) {
 fn a_scan_skips_sockets_and_the_next_search_reads_one_descriptor() {
     let _sockets: Vec<_> = (0..300).map(|_| UnixDatagram::unbound().unwrap()).collect();
     let (file, _, inode) = new_file();
-    let caller = Caller::of_process(std::process::id());
+    let own = ThreadId::main_of(std::process::id());
 
-    let first = reads_of(|| assert!(caller.has_open(inode)));
+    let first = reads_of(|| assert_eq!(find_open(own, inode), Some(true)));
     assert!(first.descriptors > 300 && first.fdinfos <= first.descriptors - 300, "{first:?}");
-    let second = reads_of(|| assert!(caller.has_open(inode)));
+    let second = reads_of(|| assert_eq!(find_open(own, inode), Some(true)));
     assert_eq!(second, Reads { scans: 0, descriptors: 1, fdinfos: 1 });
 
     drop(file);
-    assert_eq!(reads_of(|| assert!(caller.has_closed(inode))).scans, 1, "for all threads");
+    assert_eq!(reads_of(|| assert!(has_closed(own, inode))).scans, 1, "for all threads");
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_holder_that_receives_an_older_file_is_found_to_have_it() {
 fn nothing_is_known_of_a_process_that_proc_does_not_show() {
     for thread in [0, i32::MAX as u32].map(ThreadId) {
         HINTS.lock().put((thread, InodeNo(7)), 0);
-        assert_eq!(Caller::of_thread(thread).find_open(InodeNo(7)), None);
+        assert_eq!(find_open(thread, InodeNo(7)), None);
         assert_eq!(Scans::default().count(thread, None, InodeNo(7), 1), None);
     }
 }
@@ -158,7 +158,7 @@ fn check(
     };
     let files = (0..own.len()).filter(|index| !shares(&own[*index], &own[..*index])).count();
     match question {
-        0 => assert_eq!(Caller::of_thread(pid).find_open(inode), Some(files > 0)),
+        0 => assert_eq!(find_open(pid, inode), Some(files > 0)),
         1..=3 => {
             let count = scans.count(pid, Some(device), inode, question);
             assert_eq!(count, Some(files.min(question)));

@@ -25,7 +25,8 @@ use znodefs_mount_core::znode::Shape;
 use super::{is_area, takes_lock};
 use crate::cache::recent::Act;
 use crate::caller::Caller;
-use crate::caller::processes::{RemovalCall, inspect};
+use crate::caller::processes::{Processes, RemovalCall, inspect, inspect_thread};
+use crate::caller::program::{removes_only_below, removes_silently};
 use crate::failure::Result;
 use crate::ops::Filesystem;
 use crate::ops::names::{LookupReply, fences_at, has_fence, path_of};
@@ -63,10 +64,11 @@ async fn is_cleanup(
 /// Returns whether a failed lookup tells the caller that the name is gone. `touch L`, `mkdir L` and
 /// `rm -f L/tmp` do not show that result.
 async fn learns_of_absence(fs: &Filesystem, caller: Caller, name: String) -> bool {
-    let is_silent =
-        move |caller: Caller| caller.removes_silently() && caller.removes_only_below(&name);
+    let is_silent = move |processes: &dyn Processes, thread| {
+        removes_silently(processes, thread) && removes_only_below(processes, thread, &name)
+    };
     !inspect(&fs.locks.processes, move |processes| processes.writes_at_path(caller.thread)).await
-        && !caller.inspect(is_silent).await
+        && !inspect_thread(&fs.locks.processes, caller.thread, is_silent).await
 }
 
 /// Returns whether the caller's command or system call removes a name. `stopped` lists the system
@@ -84,7 +86,10 @@ async fn tries_to_remove(
     }
     let call = inspect(processes, move |processes| processes.removal_call(caller.thread)).await;
     call.is_some_and(|call| stopped.contains(&call))
-        && !caller.inspect(move |caller| caller.removes_only_below(&name)).await
+        && !inspect_thread(processes, caller.thread, move |processes, thread| {
+            removes_only_below(processes, thread, &name)
+        })
+        .await
 }
 
 fn is_sticky(fs: &Filesystem, directory: InodeNo) -> bool {
@@ -172,7 +177,7 @@ pub(crate) async fn left_behind(
     };
 
     let is_lock = match naming::parse(name, area.is_root()) {
-        Ok(FileName::Znode(_)) => !left.is_empty() && takes_lock(caller).await,
+        Ok(FileName::Znode(_)) => !left.is_empty() && takes_lock(fs, caller).await,
         Ok(FileName::Creation(_, suffix)) => suffix.is_limited() && !suffix.sequential,
         _ => false,
     };

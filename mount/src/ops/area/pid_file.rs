@@ -69,7 +69,7 @@ fn decide(
 ) -> Binding {
     let Holder::Nearest(creators) = &lock.holder else { return Binding::Unchanged };
     let bound = lock.znode().and_then(|znode| znode.process);
-    let named = processes.find(Caller::of_thread(thread), pid).ok();
+    let named = processes.find(as_root(thread), pid).ok();
     if named == bound {
         return Binding::Unchanged;
     }
@@ -90,6 +90,11 @@ fn decide(
         // After `daemon & echo $! > lock/pid`, the lock must outlive the script.
         _ => Binding::Mount,
     }
+}
+
+/// Returns a thread as a caller who may name the process of any user.
+fn as_root(thread: ThreadId) -> Caller {
+    Caller { uid: 0, gid: 0, thread }
 }
 
 /// Returns this mount's lock in a lock area for which `file` may be the PID file: the file itself,
@@ -116,7 +121,7 @@ pub(crate) async fn note_own_pid(
 ) {
     let Some(pid) = parse(bytes).filter(|pid| *pid != 1) else { return };
     let is_own = inspect(&fs.locks.processes, move |processes| {
-        let named = processes.find(Caller::of_thread(thread), pid);
+        let named = processes.find(as_root(thread), pid);
         named.is_ok_and(|named| processes.lineage(thread).contains(&named))
     });
     if is_own.await {
@@ -174,7 +179,7 @@ pub(crate) async fn note_removed(fs: &Filesystem, thread: ThreadId, file: &Inode
     let bound = lock.znode()?.process?;
     let pid = parse(&fs.cache.lock().removed_content(file.number)?)?;
     let is_own = inspect(&fs.locks.processes, move |processes| {
-        processes.find(Caller::of_thread(thread), pid) == Ok(bound)
+        processes.find(as_root(thread), pid) == Ok(bound)
             && processes.lineage(thread).contains(&bound)
     });
     if !is_own.await {

@@ -2,19 +2,21 @@
 //! passes to an ancestor, which may be cron, sshd or the parent of many jobs.
 
 use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::kernel::ThreadId;
 use znodefs_mount_core::locks::holder::Holder;
 use znodefs_mount_core::process::ProcessId;
 
 use crate::caller::Caller;
-use crate::caller::program::Program;
+use crate::caller::processes::{Processes, inspect_thread};
+use crate::caller::program::{Program, is_shell, program};
 use crate::ops::Filesystem;
 
 /// Returns the process that takes a lock: the creator, or the shell that has run mkdir(1) or ln(1).
 /// `None` if the parent of these commands is not a shell.
-fn find(creator: Caller, lineage: &[ProcessId]) -> Option<ProcessId> {
-    match (creator.program(), lineage) {
+fn find(processes: &dyn Processes, creator: ThreadId, lineage: &[ProcessId]) -> Option<ProcessId> {
+    match (program(processes, creator), lineage) {
         (Program::Mkdir | Program::Ln, [_, parent, ..]) => {
-            Caller::of_process(parent.pid).is_shell().then_some(*parent)
+            is_shell(processes, ThreadId::main_of(parent.pid)).then_some(*parent)
         }
         _ => lineage.first().copied(),
     }
@@ -29,7 +31,10 @@ pub(crate) async fn fence_taker(
     let lock = fs.locks.registry().at(path).rfind(|lock| lock.is(&znode.stat)).cloned();
     let Some(lock) = lock else { return };
     let Holder::Nearest(lineage) = lock.holder else { return };
-    if let Some(taker) = caller.inspect(move |creator| find(creator, &lineage)).await {
+    let taker = inspect_thread(&fs.locks.processes, caller.thread, move |processes, thread| {
+        find(processes, thread, &lineage)
+    });
+    if let Some(taker) = taker.await {
         fs.locks.registry().fence_taker(lock.fence.id, taker);
         fs.committer.fence_truncations(caller.thread, &lock.fence).await;
     }

@@ -15,9 +15,8 @@ use lru::LruCache;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::kernel::{InodeNo, ThreadId};
 
-use crate::caller::Caller;
-use crate::caller::processes::inspect;
-use crate::caller::program::Program;
+use crate::caller::processes::{inspect, inspect_thread};
+use crate::caller::program::{Program, program};
 use crate::failure::{Result, require};
 use crate::kernel::mutex::Mutex;
 use crate::ops::Filesystem;
@@ -82,7 +81,7 @@ pub(super) async fn find_losers(fs: &Filesystem, number: InodeNo) -> Vec<ThreadI
     let missed = fs.cache.inodes().get(number).map(|inode| fs.misses.of(inode));
     let mut losers = Vec::new();
     for thread in missed.unwrap_or_default() {
-        match Caller::of_thread(thread).inspect(Caller::program).await {
+        match inspect_thread(&fs.locks.processes, thread, program).await {
             Program::Mkdir => losers.push(thread),
             _ => fs.misses.forget(thread),
         }

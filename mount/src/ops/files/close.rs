@@ -45,7 +45,7 @@ pub(crate) async fn flush(
         // have inherited the descriptor.
         let refusal = super::room::refusal(fs, &file.state());
         if let Some(errno) = refusal
-            && caller.belongs_to(file.opening.thread.as_pid())
+            && fs.locks.processes.is_thread_of(file.opening.thread.as_pid(), caller.thread)
         {
             committed = Err(errno.into());
         }

@@ -11,7 +11,8 @@ use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::kernel::{InodeNo, NO_THREAD};
 
 use super::{newest_content, value_for_reader};
-use crate::caller::{Caller, is_thread_of};
+use crate::caller::Caller;
+use crate::caller::processes::find_process;
 use crate::files::FileHandle;
 use crate::ops::Filesystem;
 
@@ -38,7 +39,8 @@ pub(crate) async fn renew(fs: &Filesystem, caller: Caller, file: &FileHandle) {
     {
         let Ok(Some(content)) = Box::pin(newest_content(fs, &inode)).await else { return };
         let value = value_for_reader(fs, &inode, content);
-        if value.data.len() != held.data.len() && is_recent && may_be_opener(caller, file).await {
+        if value.data.len() != held.data.len() && is_recent && may_be_opener(fs, caller, file).await
+        {
             return;
         }
         let mut state = file.state();
@@ -54,16 +56,19 @@ pub(crate) async fn renew(fs: &Filesystem, caller: Caller, file: &FileHandle) {
 pub(super) async fn renew_own(fs: &Filesystem, caller: Caller, inode: InodeNo) {
     for file in fs.files.of(inode) {
         let is_unread = file.state().unread_value().is_some();
-        if is_unread && may_be_opener(caller, &file).await {
+        if is_unread && may_be_opener(fs, caller, &file).await {
             renew(fs, caller, &file).await;
         }
     }
 }
 
-async fn may_be_opener(caller: Caller, file: &FileHandle) -> bool {
+async fn may_be_opener(fs: &Filesystem, caller: Caller, file: &FileHandle) -> bool {
     let opener = file.opening.thread;
     [NO_THREAD, opener].contains(&caller.thread)
-        || is_thread_of(caller.find_process().await, opener)
+        || fs
+            .locks
+            .processes
+            .is_thread_of(find_process(&fs.locks.processes, caller.thread).await, opener)
 }
 
 /// Lets a thread's unread handles change their length once it opens the file again. An open for
@@ -71,7 +76,7 @@ async fn may_be_opener(caller: Caller, file: &FileHandle) -> bool {
 /// reader.
 pub(super) fn reopened(fs: &Filesystem, caller: Caller, inode: InodeNo, writes: bool) {
     for file in fs.files.of(inode).iter().filter(|file| file.opening.thread == caller.thread) {
-        if writes || caller.belongs_to(caller.thread.as_pid()) {
+        if writes || fs.locks.processes.is_thread_of(caller.thread.as_pid(), caller.thread) {
             file.state().promised_at = None;
         }
     }

@@ -8,7 +8,8 @@ use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::locks::registry::{Registry, ids};
 
 use crate::caller::Caller;
-use crate::caller::processes::inspect;
+use crate::caller::processes::{inspect, inspect_thread};
+use crate::caller::program::removes_only_below;
 use crate::ops::Filesystem;
 use crate::ops::names::path_of;
 
@@ -44,7 +45,10 @@ pub(crate) async fn note_lookup(
     // A heartbeat such as `touch L`, and `rm L/tmp`, show that the program still wants `L`.
     let operand = name.clone();
     if inspect(&fs.locks.processes, move |processes| processes.writes_at_path(thread)).await
-        || caller.inspect(move |caller| caller.removes_only_below(&operand)).await
+        || inspect_thread(&fs.locks.processes, thread, move |processes, thread| {
+            removes_only_below(processes, thread, &operand)
+        })
+        .await
     {
         return;
     }

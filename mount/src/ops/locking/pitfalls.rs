@@ -10,8 +10,9 @@ use fuser::Errno;
 use znodefs::client::Operations;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo, ThreadId};
 
-use crate::caller::program::Program;
-use crate::caller::{Caller, exists};
+use crate::caller::Caller;
+use crate::caller::processes::inspect_thread;
+use crate::caller::program::{Program, program};
 use crate::failure::{Failure, Result};
 use crate::kernel::mutex::Mutex;
 use crate::locks::warnings::Topic;
@@ -34,7 +35,9 @@ pub(crate) async fn refuse_flock(
     directory: InodeNo,
     flags: i32,
 ) -> Result<()> {
-    if flags & libc::O_DIRECTORY != 0 || caller.inspect(Caller::program).await != Program::Flock {
+    if flags & libc::O_DIRECTORY != 0
+        || inspect_thread(&fs.locks.processes, caller.thread, program).await != Program::Flock
+    {
         return Ok(());
     }
     let reason = "flock on a directory would exclude no other host (lock a file instead)";
@@ -74,15 +77,18 @@ async fn watch_directories(
 ) -> Option<()> {
     let tree = fs.upgrade()?.tree.clone();
     let inode_of = |handle: HandleNo| fs.upgrade()?.listings.inode_of(handle);
+    let processes = fs.upgrade()?.locks.processes.clone();
     let mut pause = PAUSE_MIN;
     loop {
         let open = handles.iter().filter_map(|handle| Some((*handle, inode_of(*handle)?)));
         let open: Vec<_> = open.collect();
-        if open.is_empty() || !exists(opener) {
+        if open.is_empty() || !processes.exists(opener) {
             return None;
         }
 
-        let locked = Caller::of_thread(opener).inspect(Caller::local_locks).await;
+        let locked =
+            inspect_thread(&processes, opener, |processes, thread| processes.local_locks(thread))
+                .await;
         handles.clear();
         for (handle, inode) in open {
             if locked.contains(&inode) {

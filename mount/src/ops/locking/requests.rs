@@ -18,6 +18,7 @@ use znodefs_mount_core::locks::registry;
 use znodefs_mount_core::znode::Shape;
 
 use crate::caller::Caller;
+use crate::caller::processes::inspect_thread;
 use crate::failure::Result;
 use crate::files::FileHandle;
 use crate::kernel::mutex::Mutex;
@@ -66,7 +67,10 @@ pub(crate) async fn answer(
     let answer = match &question.request {
         _ if question.offset > 0 => fs.long_answers.take(asker).ok_or(Errno::EAGAIN)?,
         Request::PrepareLock { program, limit } => {
-            let parent = caller.inspect(|caller| caller.parent()).await;
+            let parent = inspect_thread(&fs.locks.processes, caller.thread, |processes, thread| {
+                processes.parent_of(thread)
+            })
+            .await;
             let terms = LockTerms { who: format!("{parent}:{program}"), limit: *limit as usize };
             *file()?.lock_terms.lock() = Some(terms);
             Answer::Done.encode()

@@ -37,7 +37,7 @@ pub(super) async fn check_names(
     let source = naming::parse(name, old.is_root())?;
     let target = parse_new(new, new_name)?;
     if matches!(target, FileName::Creation(..)) {
-        check_not_copied(caller, new, new_name, false).await?;
+        check_not_copied(fs, caller, new, new_name, false).await?;
     }
     let mut from = Name::parsed(old, name, &source, kind)?;
     require(from.suffix.is_none(), Errno::EXDEV)?;

@@ -67,9 +67,11 @@ pub(crate) async fn needs_server(
     }
     if file.is_committing() {
         let opener = file.state().opener();
-        return opener == caller.thread || caller.belongs_to(opener.as_pid());
+        return opener == caller.thread
+            || fs.locks.processes.is_thread_of(opener.as_pid(), caller.thread);
     }
-    fs.committer.classify_close(caller, file).await.decide(file).is_some()
+    let close = fs.committer.classify_close(caller, file).await;
+    fs.committer.decide(close, file).is_some()
 }
 
 /// With `-o hard`, commits what was written under a file lock. Fails after a timeout, with the lock
