@@ -143,7 +143,7 @@ impl Machine {
         mutation: Option<Mutation>,
     ) -> Arc<Machine> {
         let (mounted, caches) = (Mutex::default(), Mutex::default());
-        let processes = Arc::new(ProcessTree::new(clock.clone(), mutation));
+        let processes = Arc::new(ProcessTree::new(clock.clone(), random.clone(), mutation));
         Arc::new(Machine {
             processes,
             mounted,

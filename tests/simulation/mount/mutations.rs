@@ -78,6 +78,8 @@ listed! {
         NoFresh,
         /// The marker of a creation that has timed out always says that it was not applied.
         DenyLostCreations,
+        /// No process seems to have a name or a command line.
+        HidePrograms,
     }
 }
 

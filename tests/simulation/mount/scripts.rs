@@ -2,6 +2,7 @@
 //! that it relies on.
 
 pub mod areas;
+pub mod callers;
 pub mod exits;
 pub mod failed_calls;
 pub mod killed_changes;

@@ -1,7 +1,8 @@
-//! The processes of one machine: they fork, inherit open files, exit and leave orphans, and their
+//! The processes of one machine: they fork, run programs, inherit open files, exit and leave orphans, and their
 //! PIDs are used again at once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::Errno;
@@ -14,6 +15,7 @@ use znodefs_mount::harness::{
 
 use crate::mount::clock::VirtualClock;
 use crate::mount::mutations::Mutation;
+use crate::mount::shared_random::SharedRandom;
 
 /// The parent of orphans. PIDs from here on are outside the range that Linux uses.
 pub const INIT: Caller = Caller { uid: 0, gid: 0, thread: ThreadId(1 << 29) };
@@ -24,10 +26,15 @@ pub const INVISIBLE: Caller = Caller { thread: ThreadId(0), ..INIT };
 /// The threads of the other programs are processes that have neither parents nor an end.
 const PIDS_END: u32 = 1 << 30;
 
+/// The programs of processes whose scenario names none. `/proc` hides the last one.
+const PROGRAMS: [&str; 4] = ["/bin/sh job", "bash -c job", "python3 job.py", ""];
+
 #[derive(Default)]
 struct Process {
     started: Duration,
     parent: Option<u32>,
+    /// Its words are separated by spaces.
+    command_line: &'static str,
     /// The inode of each open file, by its handle.
     files: BTreeMap<HandleNo, InodeNo>,
     /// The name that it is removing.
@@ -39,7 +46,8 @@ struct Process {
 }
 
 pub struct ProcessTree {
-    clock: std::sync::Arc<VirtualClock>,
+    clock: Arc<VirtualClock>,
+    random: Arc<SharedRandom>,
     running: Mutex<BTreeMap<u32, Process>>,
     /// Added to the clock, so that no two events have the same time.
     ahead: Mutex<Duration>,
@@ -53,10 +61,15 @@ pub struct ProcessTree {
 }
 
 impl ProcessTree {
-    pub fn new(clock: std::sync::Arc<VirtualClock>, mutation: Option<Mutation>) -> ProcessTree {
+    pub fn new(
+        clock: Arc<VirtualClock>,
+        random: Arc<SharedRandom>,
+        mutation: Option<Mutation>,
+    ) -> ProcessTree {
         let running = Mutex::new(BTreeMap::from([(INIT.thread.0, Process::default())]));
         ProcessTree {
             clock,
+            random,
             running,
             ahead: Mutex::default(),
             path_calls: Mutex::default(),
@@ -66,8 +79,13 @@ impl ProcessTree {
         }
     }
 
-    /// Returns a child with the lowest free PID.
+    /// Returns a child that runs a shell or another program.
     pub fn fork(&self, parent: Caller) -> Caller {
+        self.run(parent, self.random.pick(&PROGRAMS))
+    }
+
+    /// Returns a child with the lowest free PID.
+    pub fn run(&self, parent: Caller, command_line: &'static str) -> Caller {
         *self.ahead.lock() += TICK;
         let started = self.now();
         *self.ahead.lock() += TICK;
@@ -76,7 +94,13 @@ impl ProcessTree {
         let files = running[&parent.thread.0].files.clone();
         running.insert(
             pid,
-            Process { started, parent: Some(parent.thread.0), files, ..Process::default() },
+            Process {
+                started,
+                parent: Some(parent.thread.0),
+                command_line,
+                files,
+                ..Process::default()
+            },
         );
         Caller { thread: ThreadId(pid), ..parent }
     }
@@ -187,6 +211,37 @@ impl Processes for ProcessTree {
 
     fn is_thread_of(&self, pid: u32, thread: ThreadId) -> bool {
         pid == thread.0 && self.running.lock().contains_key(&pid)
+    }
+
+    fn exists(&self, thread: ThreadId) -> bool {
+        self.running.lock().contains_key(&thread.0)
+    }
+
+    fn process_of(&self, thread: ThreadId) -> u32 {
+        if self.exists(thread) { thread.0 } else { 0 }
+    }
+
+    fn parent_of(&self, thread: ThreadId) -> u32 {
+        self.running.lock().get(&thread.0).and_then(|process| process.parent).unwrap_or(0)
+    }
+
+    fn command(&self, thread: ThreadId) -> String {
+        let program = self.arguments(thread).into_iter().next().unwrap_or_default();
+        program.rsplit('/').next().unwrap_or_default().into()
+    }
+
+    fn arguments(&self, thread: ThreadId) -> Vec<String> {
+        let line = self.running.lock().get(&thread.0).map(|process| process.command_line);
+        let line = line.filter(|_| self.mutation != Some(Mutation::HidePrograms));
+        line.unwrap_or_default().split_whitespace().map(String::from).collect()
+    }
+
+    fn find_open(&self, thread: ThreadId, inode: InodeNo) -> Option<bool> {
+        Some(self.running.lock().get(&thread.0)?.files.values().any(|open| *open == inode))
+    }
+
+    fn has_closed(&self, thread: ThreadId, inode: InodeNo) -> bool {
+        self.find_open(thread, inode) != Some(true)
     }
 
     fn lineage(&self, thread: ThreadId) -> Vec<ProcessId> {
