@@ -73,7 +73,7 @@ impl Znode {
 
     /// Returns whether a client other than a mount has created the znode without data, and it may
     /// get children.
-    pub fn may_be_meant_as_parent(&self) -> bool {
+    pub fn is_blank_and_foreign(&self) -> bool {
         let is_foreign = || Metadata::of(&self.acl) == Metadata::default();
         self.is_blank() && self.stat.ephemeral_owner == SessionId(0) && is_foreign()
     }

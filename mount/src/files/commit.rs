@@ -24,7 +24,7 @@ use znodefs_mount_core::files::changes::Changes;
 use znodefs_mount_core::files::incomplete::IncompleteFiles;
 use znodefs_mount_core::files::losses::Losses;
 use znodefs_mount_core::files::open_file::stream::Due;
-use znodefs_mount_core::files::open_file::usage::EarlyLook;
+use znodefs_mount_core::files::open_file::usage::EarlyRead;
 use znodefs_mount_core::files::open_file::{Commit, CommitExtent, Value};
 use znodefs_mount_core::files::policy::{ErrorRecipient, Relation, Trigger, decide};
 use znodefs_mount_core::files::rewrites::Rewrites;
@@ -404,14 +404,14 @@ impl Committer {
     /// Removes the file's marks from the ACL after a final commit. Queues an inotify event if the
     /// kernel's own event came too early for a watcher, or under another name.
     async fn report(&self, file: &FileHandle, commit: &Commit, stage: CommitKind, stat: Stat) {
-        let mut look = file.take_look();
+        let mut early_read = file.take_early_read();
         let is_next_version =
             commit.base().is_some_and(|base| next_version(base.version) == stat.version);
         if stage == CommitKind::CloseSignal && !is_next_version {
             // Another client has written since this handle's last commit, perhaps during an outage.
             // The new version counts as announced, so its inotify event must cover that write and
             // close too.
-            look = EarlyLook::MaybeAfterClose;
+            early_read = EarlyRead::MaybeAfterClose;
         }
 
         if stage != CommitKind::Interim {
@@ -421,11 +421,11 @@ impl Committer {
             }
         }
 
-        let is_closed = match look {
+        let is_closed = match early_read {
             _ if self.has_other_name(file) => stage != CommitKind::Interim,
-            EarlyLook::None => return,
-            EarlyLook::AfterModify => false,
-            EarlyLook::MaybeAfterClose => !self.is_open(file),
+            EarlyRead::None => return,
+            EarlyRead::AfterModify => false,
+            EarlyRead::MaybeAfterClose => !self.is_open(file),
         };
         if let Ok(inode) = self.cache.live_inode(file.inode) {
             self.cache.lock().announce_own_change(&inode.path, stat.mzxid, is_closed);

@@ -40,13 +40,13 @@ pub(crate) async fn setattr(
 ) -> Result<FileAttr> {
     fs.access.check_writable()?;
     prove_rename_before_change(fs, number, handle).await?;
-    let meant = &fs.cache.inode(number)?;
+    let resolved = &fs.cache.inode(number)?;
     // touch(1) sets the times by path after its open has failed, and would report success.
-    require(!is_of_other_holder(meant), Errno::EEXIST)?;
+    require(!is_of_other_holder(resolved), Errno::EEXIST)?;
     area::check_inode(fs, number).await?;
     if change.mode.is_some() || change.uid.is_some() || change.gid.is_some() {
-        check_not_lost(fs, caller, meant).await?;
-        set_ownership(fs, caller, meant, change).await?;
+        check_not_lost(fs, caller, resolved).await?;
+        set_ownership(fs, caller, resolved, change).await?;
     }
 
     if change.sets_times() {
@@ -58,9 +58,9 @@ pub(crate) async fn setattr(
     }
 
     // The data comes before the times, since stored times are valid for one version of the data.
-    change_data(fs, caller, meant, handle, change).await?;
+    change_data(fs, caller, resolved, handle, change).await?;
     if change.sets_times() && !is_deferred {
-        set_times(fs, caller, meant, change).await?;
+        set_times(fs, caller, resolved, change).await?;
     }
 
     Ok(lookup::seen_by(fs, caller, handle, lookup::getattr(fs, number).await?).await)
@@ -104,14 +104,14 @@ async fn finish_empty_files(fs: &Filesystem, number: InodeNo, change: AttributeC
 async fn change_data(
     fs: &Filesystem,
     caller: Caller,
-    meant: &Inode,
+    resolved: &Inode,
     handle: Option<HandleNo>,
     change: AttributeChange,
 ) -> Result<()> {
     match (change.size, handle.and_then(|handle| fs.files.get(handle))) {
         (Some(size), Some(file)) => files::truncate(fs, caller, &file, size).await,
-        (Some(size), None) => truncate(fs, caller, meant, size).await,
-        (None, _) if change.mtime == Some(TimeOrNow::Now) => touch(fs, caller, meant).await,
+        (Some(size), None) => truncate(fs, caller, resolved, size).await,
+        (None, _) if change.mtime == Some(TimeOrNow::Now) => touch(fs, caller, resolved).await,
         (None, _) => Ok(()),
     }
 }
@@ -161,14 +161,14 @@ fn defer_times(
 }
 
 /// truncate(2), which is committed immediately.
-async fn truncate(fs: &Filesystem, caller: Caller, meant: &Inode, size: u64) -> Result<()> {
-    let number = meant.number;
+async fn truncate(fs: &Filesystem, caller: Caller, resolved: &Inode, size: u64) -> Result<()> {
+    let number = resolved.number;
     // Earlier writes must reach the servers first, or they would be applied after the truncation.
     fs.barriers.settle(number).await;
     commit(fs, Trigger::ChangeByName, caller.thread, number, None).await?;
     fs.committer.commit_logs(number, None).await;
 
-    let inode = in_place(fs, meant)?;
+    let inode = in_place(fs, resolved)?;
     require(inode.is_live(), Errno::ESTALE)?;
     require(!inode.shape.is_directory(), Errno::EISDIR)?;
     fs.access.check(caller, &inode, want::WRITE).await?;
@@ -192,9 +192,9 @@ async fn truncate(fs: &Filesystem, caller: Caller, meant: &Inode, size: u64) -> 
 
 /// Sets the same data again, which notifies watchers. This is unnecessary if an open file has just
 /// created the znode or has pending changes.
-async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
-    let number = meant.number;
-    let inode = in_place(fs, meant)?;
+async fn touch(fs: &Filesystem, caller: Caller, resolved: &Inode) -> Result<()> {
+    let number = resolved.number;
+    let inode = in_place(fs, resolved)?;
     let files = fs.files.of(number);
     let is_busy =
         files.iter().map(|file| file.state()).any(|file| file.is_new() || file.is_changed());
@@ -208,7 +208,7 @@ async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
         // would change.
         let now = Some(TimeOrNow::SpecificTime(fs.cache.wall()));
         let change = AttributeChange { atime: now, mtime: now, ..AttributeChange::default() };
-        return Box::pin(set_times(fs, caller, meant, change)).await;
+        return Box::pin(set_times(fs, caller, resolved, change)).await;
     }
 
     let target = Target::of(&inode);
@@ -258,14 +258,14 @@ async fn acl_to_set_again(fs: &Filesystem, inode: &Inode) -> Option<Znode> {
 async fn set_ownership(
     fs: &Filesystem,
     caller: Caller,
-    meant: &Inode,
+    resolved: &Inode,
     change: AttributeChange,
 ) -> Result<()> {
-    let mut inode = meant.clone();
+    let mut inode = resolved.clone();
     if fs.access.has_credentials() && inode.shape.is_directory() && inode.is_live() {
         // The ACLs of the entries may be changed before the directory's, so first check that the
         // directory is still at this path.
-        inode = refresh(fs, meant).await?;
+        inode = refresh(fs, resolved).await?;
     }
     fs.access.check_ownership_change(caller, &inode, change).await?;
     let pending_times = commit_before_chmod(fs, caller, &inode).await?;
@@ -307,7 +307,7 @@ async fn set_ownership(
         }
     };
 
-    let stored = store(fs, meant, change).await;
+    let stored = store(fs, resolved, change).await;
     match contents {
         Some(contents) if stored.is_ok() => contents.await,
         _ if may_drop => if_storable(stored),

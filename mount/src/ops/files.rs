@@ -134,7 +134,7 @@ async fn try_open(
     if mode.write {
         fs.access.check_writable()?;
     }
-    let meant = fs.cache.inode(number)?;
+    let resolved = fs.cache.inode(number)?;
     // Determine the process now, while the thread certainly exists.
     let opener = opener_of(fs, caller, mode).await;
 
@@ -142,7 +142,7 @@ async fn try_open(
     commit_before_open(fs, caller, number, mode).await?;
     // If an inferred rename proves wrong, the inode counts as deleted, and the next step fails.
     prove_rename(fs, number).await?;
-    let inode = inode_to_open(fs, &meant, mode).await?;
+    let inode = inode_to_open(fs, &resolved, mode).await?;
     let (inode, content) = initial_value(fs, inode, mode).await?;
     // Check the permissions only now, since the steps above may have found a newer ACL.
     fs.access.check(caller, &inode, want::to_open(flags)).await?;
@@ -159,7 +159,7 @@ async fn try_open(
     if let Some((file, fences)) = fs.files.get(opened.handle).zip(fences) {
         fs.committer.set_fences(&file, fences);
     }
-    Ok((opened, inode.existed_at().max(meant.replaced_at())))
+    Ok((opened, inode.existed_at().max(resolved.replaced_at())))
 }
 
 /// Brings the earlier writes of this mount to the servers, as far as an open must see them.
@@ -190,12 +190,12 @@ async fn commit_before_open(
     commit(fs, Trigger::Open, caller.thread, number, None).await
 }
 
-/// Returns the present state of the inode `meant`, unless the caller may not open it in this mode
+/// Returns the present state of the inode `resolved`, unless the caller may not open it in this mode
 /// because of a lock. Only a plain read relies on the cached state.
-async fn inode_to_open(fs: &Filesystem, meant: &Inode, mode: OpenMode) -> Result<Inode> {
-    let mut inode = fs.cache.live_inode(meant.number)?;
+async fn inode_to_open(fs: &Filesystem, resolved: &Inode, mode: OpenMode) -> Result<Inode> {
+    let mut inode = fs.cache.live_inode(resolved.number)?;
     if !mode.is_plain_read() {
-        inode = Box::pin(refresh(fs, meant)).await?;
+        inode = Box::pin(refresh(fs, resolved)).await?;
     }
 
     // `echo x > f@eph` must not write the ephemeral file of another holder.
@@ -203,7 +203,7 @@ async fn inode_to_open(fs: &Filesystem, meant: &Inode, mode: OpenMode) -> Result
     // Another mount's lock in a lock area may be opened with `O_RDWR`, which a program may need
     // only for a file lock. Its writes are refused instead.
     if mode.truncate || !mode.read {
-        area::check_inode(fs, meant.number).await?;
+        area::check_inode(fs, resolved.number).await?;
     }
     Ok(inode)
 }

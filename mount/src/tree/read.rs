@@ -90,7 +90,7 @@ impl Tree {
 
     /// Returns whether a znode with its ACL is a directory because of `empty=dir`.
     pub(super) fn counts_as_null(&self, znode: &Znode) -> bool {
-        self.options.empty_is_directory && znode.may_be_meant_as_parent()
+        self.options.empty_is_directory && znode.is_blank_and_foreign()
     }
 
     /// Reads the ACL into `znode`, and returns whether the znode exists. Without permission to read

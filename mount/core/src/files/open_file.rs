@@ -14,7 +14,7 @@ use super::changes::Changes;
 use crate::kernel::{NO_PROCESS, RawPid, ThreadId};
 use crate::znode::Content;
 use stream::Stream;
-use usage::{EarlyLook, Usage};
+use usage::{EarlyRead, Usage};
 
 /// How a file was opened.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -216,7 +216,7 @@ pub struct OpenFile {
     #[serde(default)]
     pub closed_at: ClosedAt,
     pub stream: Stream,
-    pub look: EarlyLook,
+    pub early_read: EarlyRead,
     pub usage: Usage,
 }
 
@@ -451,7 +451,7 @@ impl OpenFile {
         }
 
         self.is_new = false;
-        self.look = EarlyLook::None;
+        self.early_read = EarlyRead::None;
         if self.mode.append {
             self.changes.append(bytes);
         } else {
@@ -471,7 +471,7 @@ impl OpenFile {
             return Err(self.refuse(self.is_writing_whole()));
         }
         self.is_new = false;
-        self.look = EarlyLook::None;
+        self.early_read = EarlyRead::None;
         self.changes.truncate(length);
         Ok(())
     }

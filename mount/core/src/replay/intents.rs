@@ -183,10 +183,14 @@ impl Intents {
             }
             // The kernel may have evicted the inode, but the directory's watchers still need
             // `IN_DELETE`.
-            (Some(Intent::Vanish(meant)), None) => {
-                let found =
-                    view.add_replayed_lookup(dentry, meant.shape, &meant.path, Znode::default());
-                let intent = Intent::Vanish(Vanishing { inode: Some(found.number), ..meant });
+            (Some(Intent::Vanish(vanishing)), None) => {
+                let found = view.add_replayed_lookup(
+                    dentry,
+                    vanishing.shape,
+                    &vanishing.path,
+                    Znode::default(),
+                );
+                let intent = Intent::Vanish(Vanishing { inode: Some(found.number), ..vanishing });
                 self.0.insert((dentry.parent, dentry.name.into()), intent);
                 found
             }
@@ -214,19 +218,19 @@ impl Intents {
     /// `UNLINK` and `RMDIR`. A znode newer than the deleted one stays.
     pub fn remove(&self, view: &mut KernelView, dentry: Dentry) -> Result<(), Busy> {
         let dentry = as_intended(view.inodes(), dentry);
-        let meant = match self.get(view, dentry) {
-            Some(Intent::Vanish(meant)) => meant,
+        let vanishing = match self.get(view, dentry) {
+            Some(Intent::Vanish(vanishing)) => vanishing,
             Some(Intent::Placeholder { .. } | Intent::Inode(_)) => return Ok(()),
             _ => return Err(Busy),
         };
         // The kernel may still have the dentry of an inode that the mount has found deleted.
         let Some(found) = view.inodes().find(dentry.parent, dentry.name) else { return Ok(()) };
-        let is_gone = found.czxid() < meant.gone_before;
-        let is_meant = meant.inode == Some(found.number);
-        if !is_meant && !is_gone {
+        let is_gone = found.czxid() < vanishing.gone_before;
+        let is_planned = vanishing.inode == Some(found.number);
+        if !is_planned && !is_gone {
             return Err(Busy);
         }
-        let znode_remains = is_meant && meant.znode_remains;
+        let znode_remains = is_planned && vanishing.znode_remains;
         view.advance(ReplayProgress::Removed { inode: found.number, znode_remains });
         Ok(())
     }
@@ -249,7 +253,7 @@ impl Intents {
             (Some(Intent::Inode(_)), _) if !view.changes().is_overtaken(&rename.from) => {
                 view.arrive(&rename, (to.parent != OUTSIDE).then_some(to))
             }
-            (Some(Intent::Vanish(meant)), Some(number)) if meant.inode == Some(number) => {
+            (Some(Intent::Vanish(vanishing)), Some(number)) if vanishing.inode == Some(number) => {
                 view.advance(ReplayProgress::LeftBehind(&rename.from, rename.zxid));
             }
             _ => return Err(Busy),

@@ -22,10 +22,10 @@ enum Source {
 /// Changes the metadata in the ACL of an inode's znode. Removed files store nothing.
 pub(in crate::ops) async fn store(
     fs: &Filesystem,
-    meant: &Inode,
+    resolved: &Inode,
     change: impl Fn(&Znode) -> Vec<Acl>,
 ) -> Result<()> {
-    let inode = in_place(fs, meant)?;
+    let inode = in_place(fs, resolved)?;
     let reported = fs.cache.reported_state(&inode.path);
     let mut known =
         reported.filter(|znode| znode.stat.czxid == inode.czxid()).unwrap_or(inode.znode.clone());

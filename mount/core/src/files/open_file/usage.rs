@@ -25,7 +25,7 @@ pub enum Usage {
 /// Whether a program has read a file or its attributes between a write and its commit, and so which
 /// inotify events the commit must raise again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum EarlyLook {
+pub enum EarlyRead {
     /// No read since the last write, whose `IN_MODIFY` makes watchers read again.
     #[default]
     None,

@@ -2,7 +2,7 @@
 //! after the commit. A watcher that reads in between finds the old value, so the commit must raise
 //! the event again.
 
-use znodefs_mount_core::files::open_file::usage::EarlyLook;
+use znodefs_mount_core::files::open_file::usage::EarlyRead;
 
 use super::FileHandle;
 use crate::caller::Caller;
@@ -13,7 +13,7 @@ impl FileHandle {
     pub(crate) fn value_seen(&self) {
         let mut state = self.state();
         if state.is_changed() || self.is_committing() {
-            state.look = EarlyLook::MaybeAfterClose;
+            state.early_read = EarlyRead::MaybeAfterClose;
         }
     }
 
@@ -30,13 +30,13 @@ impl FileHandle {
     /// event need not be raised again.
     pub(crate) fn note_flush_for_watchers(&self) {
         let mut state = self.state();
-        state.look = state.look.min(EarlyLook::AfterModify);
+        state.early_read = state.early_read.min(EarlyRead::AfterModify);
     }
 
     /// Returns whether a program has read the file before the commit that has just ended. Resets
     /// that record unless further changes are buffered.
-    pub(super) fn take_look(&self) -> EarlyLook {
+    pub(super) fn take_early_read(&self) -> EarlyRead {
         let mut state = self.state();
-        if state.is_changed() { state.look } else { std::mem::take(&mut state.look) }
+        if state.is_changed() { state.early_read } else { std::mem::take(&mut state.early_read) }
     }
 }
