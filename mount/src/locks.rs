@@ -230,9 +230,7 @@ impl Locks {
         let own = self.registry().at(path).any(|lock| lock.id() == first).then_some(first);
         let set_leaving = |is_leaving| {
             for id in &held {
-                if let Some(lock) = self.registry().get_mut(*id) {
-                    lock.is_leaving = is_leaving;
-                }
+                self.registry().set_leaving(*id, is_leaving);
             }
         };
 

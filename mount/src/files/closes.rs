@@ -78,7 +78,7 @@ impl Committer {
         let processes = &self.locks.processes;
         let (usage, opener) = {
             let state = file.state();
-            (state.usage, state.opener())
+            (state.usage(), state.opener())
         };
         let usage = match usage {
             Usage::Unknown if !processes.is_thread_of(opener.as_pid(), caller.thread) => return,
@@ -87,7 +87,7 @@ impl Committer {
             Usage::Redirection { .. } => Usage::Redirection { writer: Some(caller.thread) },
             Usage::Direct | Usage::ShellDescriptor => return,
         };
-        file.state().usage = usage;
+        file.state().written_as(usage);
     }
 
     /// Reads `/proc` only once for a program that writes many files.
@@ -121,8 +121,7 @@ impl Committer {
 
         // After `exec >> log`, each command closes the inherited descriptor. Such a close does not
         // wait for an interim commit in flight.
-        let is_inherited =
-            file.state().stream.is_interim && self.decide(last_close, file).is_none();
+        let is_inherited = file.state().is_interim() && self.decide(last_close, file).is_none();
         if !is_inherited && !file.state().is_changed() {
             // Wait for a commit that another process may have started: if it fails, its changes
             // return to the buffer, and this close must commit them.
@@ -132,7 +131,7 @@ impl Committer {
         // Copy these facts together, since the state must not stay locked while `/proc` is read.
         let (usage, mode, opener, has_data) = {
             let state = file.state();
-            (state.usage, state.mode(), state.opener(), state.has_data())
+            (state.usage(), state.mode(), state.opener(), state.has_data())
         };
         let has_siblings = self.files.of(file.inode).len() > 1;
         let written = WrittenFile {

@@ -139,7 +139,7 @@ impl Committer {
         let CommitContext { trigger, thread, named } = context;
         let state = file.state();
         let opener = state.opener();
-        let matters = state.is_changed() || state.stream.is_interim;
+        let matters = state.is_changed() || state.is_interim();
         let is_known = thread != NO_THREAD && opener != NO_THREAD && matters;
         let is_callers = is_known.then(|| {
             opener == thread || self.locks.processes.is_thread_of(opener.as_pid(), thread)
@@ -253,7 +253,7 @@ impl Committer {
             let base = Value { data: Bytes::new(), version };
             Some((Commit::ReadModify { changes, base }, CommitKind::Interim))
         } else if trigger == Trigger::CloseOfDuplicate
-            || trigger == Trigger::Change && state.stream.has_failed
+            || trigger == Trigger::Change && state.was_interim_refused()
         {
             Some((state.begin_interim_commit(0)?, CommitKind::Interim))
         } else if trigger.completes() && !state.is_changed() {
@@ -395,7 +395,7 @@ impl Committer {
         stage: CommitKind,
         stat: Stat,
     ) -> Option<Commit> {
-        let may_be_marked = stage == CommitKind::Complete && file.state().stream.is_interim;
+        let may_be_marked = stage == CommitKind::Complete && file.state().is_interim();
         let is_due = may_be_marked && Box::pin(self.passes_for_interim(path, &stat)).await;
         self.report(file, commit, if is_due { CommitKind::Interim } else { stage }, stat).await;
         if is_due { file.state().begin_completion() } else { None }
@@ -404,7 +404,7 @@ impl Committer {
     /// Removes the file's marks from the ACL after a final commit. Queues an inotify event if the
     /// kernel's own event came too early for a watcher, or under another name.
     async fn report(&self, file: &FileHandle, commit: &Commit, stage: CommitKind, stat: Stat) {
-        let mut early_read = file.take_early_read();
+        let mut early_read = file.state().take_early_read();
         let is_next_version =
             commit.base().is_some_and(|base| next_version(base.version) == stat.version);
         if stage == CommitKind::CloseSignal && !is_next_version {
@@ -510,14 +510,8 @@ impl Committer {
 
         let is_append = matches!(commit, Commit::Modify { changes, .. } if changes.is_append());
         let known = &inode.znode.stat;
-        let follows_known = content.stat.version == known.version.wrapping_add(1);
         for other in self.files.of(file.inode) {
-            // A later close of this mount may replace this value, unless it was appended to a newer
-            // one of another host.
-            if !is_append || (follows_known && known.mzxid <= other.state().closed_at.zxid) {
-                let closed_at = &mut other.state().closed_at;
-                closed_at.zxid = closed_at.zxid.max(content.stat.mzxid);
-            }
+            other.state().sibling_committed(is_append, known, &content.stat);
             // Update the inode's other handles, except those that have truncated it after this
             // change.
             if !std::ptr::eq(&*other, file) && other.was_emptied_before(file) {

@@ -142,7 +142,7 @@ impl FileHandle {
 
     /// Returns whether a commit is in flight for a file that has begun to make interim commits.
     pub(super) fn is_streaming(&self) -> bool {
-        self.state().stream.is_interim && self.is_committing()
+        self.state().is_interim() && self.is_committing()
     }
 
     /// Returns whether writes through this handle still succeed, in memory, after its znode is

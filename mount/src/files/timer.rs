@@ -107,10 +107,10 @@ impl Committer {
             _ => matches!(error.errno(), Errno::ETIMEDOUT | Errno::EROFS | Errno::EAGAIN),
         };
         if may_pass {
-            return file.state().stream.postpone(self.tree.now());
+            return file.state().postpone_interim(self.tree.now());
         }
 
-        file.state().stream.has_failed = true;
+        file.state().interim_refused();
         if let Ok(inode) = self.cache.inode(file.inode) {
             tracing::warn!(
                 path = %inode.path, %error,
@@ -120,7 +120,7 @@ impl Committer {
     }
 
     fn warn_unseen(&self, file: &FileHandle) {
-        file.state().stream.is_logged = true;
+        file.state().wait_logged();
         if let Ok(inode) = self.cache.inode(file.inode) {
             tracing::warn!(
                 path = %inode.path,

@@ -18,7 +18,7 @@ impl Locks {
             return Ok(());
         }
         let mut registry = self.registry();
-        require(registry.stop_deadline.is_none(), Errno::ENOTCONN)?;
+        require(!registry.is_stopping(), Errno::ENOTCONN)?;
         registry.note_check(id);
         Ok(())
     }
@@ -26,8 +26,7 @@ impl Locks {
     /// Fails all further checks, and waits until their holders have let go. Plain flock(1) would learn
     /// nothing, so it is not waited for. A second call has the deadline of the first.
     pub(crate) async fn wait_for_jobs(&self) {
-        let deadline =
-            *self.registry().stop_deadline.get_or_insert(self.tree.now() + HANDOVER_DELAY);
+        let deadline = self.registry().begin_stop(self.tree.now() + HANDOVER_DELAY);
         while self.registry().has_checked_lock() && self.tree.now() < deadline {
             self.tree.sleep(POLL_PAUSE).await;
         }

@@ -375,8 +375,8 @@ async fn warn_of_bind_mount(fs: &Filesystem, caller: Caller, Inode { name, path,
 
 /// Registers an open file, and returns its handle.
 pub(super) fn add(fs: &Filesystem, inode: &Inode, mut file: OpenFile) -> Opened {
-    file.promised_at = Some(fs.tree.now());
-    file.quota_length_max = catch_up::length_max();
+    file.promise_length(fs.tree.now());
+    file.room_learned(catch_up::length_max());
     let is_stream = file.has_cursor();
     let mode = file.mode();
     // Any close by a process releases its fcntl(2) locks on the file.
@@ -651,7 +651,7 @@ fn change(
     let had_data = file.state().has_data();
     let (length_max, errno) = room::limit(fs, &path, &file.state());
     let applied = apply(&mut file.state(), length_max);
-    let is_abandoned = file.state().is_abandoned;
+    let is_abandoned = file.state().is_abandoned();
     if is_abandoned && had_data {
         file.note_returned_failure();
         fs.committer.report_loss(file, "the rest of the new value did not fit");
@@ -693,7 +693,7 @@ pub(crate) async fn fsync(fs: &Filesystem, handle: HandleNo) -> Result<()> {
         fs.tree.sync(&inode.path).await?;
         file.state().synced();
         for other in fs.files.of(file.inode) {
-            other.state().promised_at = None;
+            other.state().end_promise();
         }
     }
     Ok(())

@@ -131,17 +131,8 @@ fn register(
 ) -> Arc<Fence> {
     let table = fs.locks.queues.table();
     let mut registry = fs.locks.registry();
-    let id = registry.of_file_lock(key).map(Lock::id);
-    if let Some(lock) = id.and_then(|id| registry.get_mut(id)) {
-        if let LockKind::File(_, (first, last)) = &mut lock.kind {
-            let (start, end) = range;
-            *first = start.min(*first);
-            *last = end.max(*last);
-        }
-        if !lock.handles.contains(&handle) {
-            lock.handles.push(handle);
-        }
-        return lock.fence.clone();
+    if let Some(fence) = registry.extend_file_lock(key, range, handle) {
+        return fence;
     }
 
     let file = fs.locks.locked_file(file.opening, ThreadId::main_of(process));

@@ -334,7 +334,7 @@ impl Removal {
         // No fence says which files belong to the lock, so take those of the caller and its
         // ancestors.
         let mut files = fs.files.all();
-        files.retain(|file| file.state().has_data() || file.state().stream.is_interim);
+        files.retain(|file| file.state().has_data() || file.state().is_interim());
         if files.is_empty() {
             return Ok(());
         }

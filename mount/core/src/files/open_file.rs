@@ -1,6 +1,7 @@
 //! The state of an open file: its value and its uncommitted changes. No I/O: the caller supplies
 //! values and performs commits.
 
+mod limits;
 pub mod stream;
 pub mod usage;
 
@@ -205,19 +206,19 @@ pub struct OpenFile {
     /// change since. A commit that writes from offset 0 then replaces the whole value.
     starts_empty: bool,
     /// Whether a new value has turned out too large, so that no part of it may be committed.
-    pub is_abandoned: bool,
+    pub(crate) is_abandoned: bool,
     /// The length up to which a hard quota or a full tree let the value grow, as last learned.
     #[serde(default)]
-    pub quota_length_max: Option<u64>,
+    pub(crate) quota_length_max: Option<u64>,
     /// When the opener may last have learned the file's length, by its open or an fstat(2). For a
     /// second after that, its first read does not switch to a newer value of another length.
-    pub promised_at: Option<Duration>,
+    pub(crate) promised_at: Option<Duration>,
     /// What the mount knew when a close of this file entered the queue of a `hard` mount.
     #[serde(default)]
-    pub closed_at: ClosedAt,
-    pub stream: Stream,
-    pub early_read: EarlyRead,
-    pub usage: Usage,
+    pub(crate) closed_at: ClosedAt,
+    pub(crate) stream: Stream,
+    pub(crate) early_read: EarlyRead,
+    pub(crate) usage: Usage,
 }
 
 impl OpenFile {

@@ -2,13 +2,14 @@
 //! A lost lock stays registered: first to fence its holder until that unlocks or removes it, and
 //! then so that the old holder's `rm` does not delete the next holder's znode. No I/O.
 
+mod lock;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use znodefs_wire::lock_directory::may_be_lock_directory;
 use znodefs_wire::path::is_within;
 use znodefs_wire::{SessionId, Stat, Zxid};
 
@@ -17,7 +18,8 @@ use super::table::{LockKey, Range};
 use crate::kernel::HandleNo;
 use crate::process::{Job, ProcessId};
 use crate::rename::NewStats;
-use crate::znode::{OwnZnode, Shape};
+use crate::znode::OwnZnode;
+pub use lock::{Fence, Lock, LockId, LockKind, LockZnode};
 
 /// The maximum number of unfenced locks. Such an entry only keeps an old holder from removing the
 /// next holder's znode. Entries would accumulate if other clients delete the znodes.
@@ -25,131 +27,6 @@ const UNFENCED_MAX: usize = 10_000;
 
 /// How many earlier unfenced locks are remembered for one path.
 const OF_PATH_MAX: usize = 8;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct LockId(pub u64);
-
-/// Stops the writes that were made under a lock, and is raised when that lock is lost. Open files
-/// share it, since their buffers can outlast the lock.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Fence {
-    pub id: LockId,
-    /// The session with which the lock ends; `None` for a TTL.
-    pub session: Option<SessionId>,
-    is_raised: AtomicBool,
-}
-
-impl Fence {
-    pub fn is_raised(&self, live: SessionId) -> bool {
-        self.is_raised.load(Ordering::Relaxed) || self.session.is_some_and(|own| own != live)
-    }
-
-    pub fn raise(&self) {
-        self.is_raised.store(true, Ordering::Relaxed);
-    }
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Lock {
-    /// The path of the lock's znode, or of the locked file.
-    pub path: String,
-    pub holder: Holder,
-    /// When the lock was taken, as of `Processes::now`.
-    pub since: Duration,
-    /// The lock ends when the last of these open files is closed.
-    pub handles: Vec<HandleNo>,
-    pub kind: LockKind,
-    pub fence: Arc<Fence>,
-    /// Whether this mount is removing or renaming the znode.
-    pub is_leaving: bool,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum LockKind {
-    /// An flock(2) or fcntl(2) lock, with the range that an unlock must cover to lift the fence
-    /// after a loss.
-    File(LockKey, Range),
-    Znode(LockZnode),
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LockZnode {
-    /// The path before a counter was appended or the znode was renamed.
-    pub requested: String,
-    /// `None` after a rename whose reply was lost.
-    pub czxid: Option<Zxid>,
-    /// The process of `@pid=N`.
-    pub process: Option<ProcessId>,
-    /// In a lock area, the group of that process. The lock passes to the jobs that it leaves behind.
-    #[serde(default)]
-    pub job: Option<Job>,
-    pub is_directory: bool,
-    /// `None` after a restart, since fence files lack this field.
-    pub is_link: Option<bool>,
-    /// Whether the znode provides mutual exclusion. False for a file like `web1@eph`,
-    /// `member@pid=N` or `quiet@ttl=1h` that was created without `O_EXCL`.
-    pub excludes: bool,
-    /// Whether a command like `mkdir -p` has created it.
-    pub is_registration: bool,
-}
-
-impl LockZnode {
-    pub fn has_type(&self, shape: Shape) -> bool {
-        self.is_directory == shape.is_directory()
-            && self.is_link.is_none_or(|is_link| is_link == (shape == Shape::Link))
-    }
-}
-
-impl Lock {
-    pub fn id(&self) -> LockId {
-        self.fence.id
-    }
-
-    pub fn znode(&self) -> Option<&LockZnode> {
-        if let LockKind::Znode(znode) = &self.kind { Some(znode) } else { None }
-    }
-
-    /// Returns whether this is a lock in the strict sense, whose loss concerns its holder's writes.
-    pub fn excludes(&self) -> bool {
-        self.znode().is_none_or(|znode| znode.excludes)
-    }
-
-    /// Returns whether the lock ends with a process, an open file or a TTL.
-    pub fn ends_by_itself(&self) -> bool {
-        let has_process = self.znode().is_some_and(|znode| znode.process.is_some());
-        has_process || !self.handles.is_empty() || self.fence.session.is_none()
-    }
-
-    pub fn own_znode(&self) -> Option<OwnZnode> {
-        let czxid = self.znode()?.czxid;
-        Some(OwnZnode { path: self.path.clone(), session: self.fence.session, czxid })
-    }
-
-    /// Returns whether a znode with this stat is this lock.
-    pub fn is(&self, found: &Stat) -> bool {
-        self.own_znode().is_some_and(|znode| znode.is(found))
-    }
-
-    pub fn is_znode_at(&self, path: &str) -> bool {
-        self.znode().is_some() && self.path == path
-    }
-
-    pub fn is_lost(&self) -> bool {
-        self.fence.is_raised.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether a later znode at this lock's path may be the next holder's lock, and not an
-    /// ordinary file.
-    fn resembles(&self, found: &Stat) -> bool {
-        let is_ephemeral = found.ephemeral_owner.0 != 0 || may_be_lock_directory(found);
-        let is_directory = self.znode().is_some_and(|znode| znode.is_directory);
-        // A stat does not show a TTL, so after a TTL lock any znode of the same type may be one.
-        let may_be_file = self.fence.session.is_none() && found.num_children == 0;
-        let may_be_directory =
-            found.data_length == 0 || self.fence.session.is_none() && found.num_children > 0;
-        is_ephemeral || if is_directory { may_be_directory } else { may_be_file }
-    }
-}
 
 /// What a restarted mount learns about a fenced lock of its predecessor.
 pub struct StoredLock {
@@ -179,13 +56,13 @@ pub struct Registry {
     /// until that process exits.
     takers: BTreeMap<LockId, ProcessId>,
     /// The lost and fenced locks whose holders have looked up their names, and found them gone.
-    pub looked_up: BTreeSet<LockId>,
+    looked_up: BTreeSet<LockId>,
     /// The file locks whose holders check them, as `znode fs flock` does.
     #[serde(default)]
     checked: BTreeSet<LockId>,
     /// How long a mount that stops waits for those holders.
     #[serde(skip)]
-    pub stop_deadline: Option<Duration>,
+    stop_deadline: Option<Duration>,
     /// Increases whenever a lock is about to be released, has ended or is lost.
     #[serde(skip)]
     releases: u64,
@@ -219,11 +96,70 @@ impl Registry {
         self.checked.iter().any(|id| !self.locks[id].is_lost())
     }
 
+    /// Records that the mount stops. Returns until when it waits for the holders of checked locks: a
+    /// second call has the deadline of the first.
+    pub fn begin_stop(&mut self, deadline: Duration) -> Duration {
+        *self.stop_deadline.get_or_insert(deadline)
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.stop_deadline.is_some()
+    }
+
+    /// Records that a holder has looked its lost lock up, and found it gone. Returns whether that is new.
+    pub fn found_gone(&mut self, id: LockId) -> bool {
+        self.looked_up.insert(id)
+    }
+
+    /// Takes [`Registry::found_gone`] back.
+    pub fn found_again(&mut self, lost: &[LockId]) {
+        self.looked_up.retain(|id| !lost.contains(id));
+    }
+
+    pub fn is_any_found_gone(&self) -> bool {
+        !self.looked_up.is_empty()
+    }
+
+    pub fn was_found_gone(&self, id: LockId) -> bool {
+        self.looked_up.contains(&id)
+    }
+
+    /// Records whether this mount is removing or renaming the znode of a lock.
+    pub fn set_leaving(&mut self, id: LockId, is_leaving: bool) {
+        if let Some(lock) = self.get_mut(id) {
+            lock.is_leaving = is_leaving;
+        }
+    }
+
+    /// Adds a range and an open file to an owner's file lock, if it has one, and returns its fence.
+    pub fn extend_file_lock(
+        &mut self,
+        key: LockKey,
+        (start, end): Range,
+        handle: HandleNo,
+    ) -> Option<Arc<Fence>> {
+        let lock = self.get_mut(self.of_file_lock(key)?.id())?;
+        if let LockKind::File(_, (first, last)) = &mut lock.kind {
+            *first = start.min(*first);
+            *last = end.max(*last);
+        }
+        if !lock.handles.contains(&handle) {
+            lock.handles.push(handle);
+        }
+        Some(lock.fence.clone())
+    }
+
+    /// Gives a file lock the new path of its file, and returns the old one.
+    pub fn move_file_lock(&mut self, key: LockKey, path: String) -> Option<String> {
+        let lock = self.get_mut(self.of_file_lock(key)?.id())?;
+        Some(std::mem::replace(&mut lock.path, path))
+    }
+
     pub fn get(&self, id: LockId) -> Option<&Lock> {
         self.locks.get(&id)
     }
 
-    pub fn get_mut(&mut self, id: LockId) -> Option<&mut Lock> {
+    fn get_mut(&mut self, id: LockId) -> Option<&mut Lock> {
         self.locks.get_mut(&id)
     }
 

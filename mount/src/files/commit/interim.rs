@@ -29,7 +29,7 @@ impl Committer {
         let mut known = commit.base().cloned();
         // The interim mark of the previous attempt, whose `setData` lost to another client's write.
         let mut overtaken = None;
-        let mut marks = self.stores_metadata && !file.state().stream.is_unmarked;
+        let mut marks = self.stores_metadata && file.state().may_mark();
 
         loop {
             let Some((acl, stat, base)) = self.read_base(target, &changes, known.take()).await?
@@ -73,7 +73,7 @@ impl Committer {
                 Ok(None) => {}
                 Err(failure) => {
                     if failure.may_be_applied() {
-                        file.state().stream.in_doubt = in_doubt_append(&changes, &base);
+                        file.state().reply_lost(in_doubt_append(&changes, &base));
                     } else if let Some(marked) = marked {
                         // Restore the ACL, or the next value that any client writes would pass for
                         // interim.
@@ -146,7 +146,7 @@ impl Committer {
 
     /// Finds out whether an append whose outcome is unknown must be sent again.
     pub(super) async fn resolve_in_doubt_append(&self, file: &FileHandle) -> Result<()> {
-        let in_doubt = file.state().stream.in_doubt.clone();
+        let in_doubt = file.state().append_in_doubt().cloned();
         let Some(InDoubtAppend { sent, version, start }) = in_doubt else { return Ok(()) };
         let path = self.cache.inode(file.inode)?.path;
         // After a reconnection, the server may not have applied the append yet.
@@ -169,7 +169,7 @@ fn in_doubt_append(changes: &Changes, base: &Value) -> Option<InDoubtAppend> {
 }
 
 fn give_up_marks(file: &FileHandle, path: &str, error: &Failure) {
-    file.state().stream.is_unmarked = true;
+    file.state().mark_refused();
     tracing::warn!(
         %path, %error,
         "cannot mark a file as open; other mounts report a close at each commit (let this mount \

@@ -20,7 +20,7 @@ impl Committer {
     pub(crate) fn note_close(&self, file: &FileHandle) {
         let zxid = self.tree.service().last_zxid();
         let closed_at = ClosedAt { zxid, event_gaps: self.tree.event_gaps() };
-        file.state().closed_at = closed_at;
+        file.state().close_queued(closed_at);
     }
 
     /// Like [`Committer::send`], but fails if the commit has waited for a server while another host has
@@ -37,7 +37,7 @@ impl Committer {
                 self.tree.catch_up().await?;
                 let found = self.tree.content_of(target).await?;
                 let value = found.data.unwrap_or_default();
-                let is_newer = found.stat.mzxid > file.state().closed_at.zxid;
+                let is_newer = found.stat.mzxid > file.state().closed_at().zxid;
                 if is_newer && changes.apply(&value) != value {
                     return Err(overtaken(target));
                 }
@@ -48,7 +48,7 @@ impl Committer {
     }
 
     fn has_waited(&self, file: &FileHandle) -> bool {
-        self.closes.has_kept() || self.tree.event_gaps() != file.state().closed_at.event_gaps
+        self.closes.has_kept() || self.tree.event_gaps() != file.state().closed_at().event_gaps
     }
 
     async fn replace_after_close(
@@ -57,7 +57,7 @@ impl Committer {
         target: &Target,
         data: &Bytes,
     ) -> Result<Content> {
-        let closed_at = file.state().closed_at;
+        let closed_at = file.state().closed_at();
         let mut stat = self.cache.inode(file.inode)?.znode.stat;
         loop {
             self.check_not_replaced(file.inode, target)?;

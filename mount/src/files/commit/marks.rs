@@ -59,7 +59,7 @@ impl Committer {
 
     /// Removes the marks "new file" and "interim value" from the ACL after a file's final commit.
     pub(super) async fn remove_marks(&self, file: &FileHandle) {
-        let was_interim = std::mem::take(&mut file.state().stream.is_interim);
+        let was_interim = file.state().completed();
         if !was_interim && self.identities.is_empty() {
             return;
         }

@@ -82,10 +82,7 @@ impl Queues {
 
     /// Sets the path of a file lock in the registry, and returns the one before.
     fn set_path(&self, key: LockKey, path: String) -> String {
-        let mut registry = self.shared.registry.lock();
-        let id = registry.of_file_lock(key).map(Lock::id);
-        let lock = id.and_then(|id| registry.get_mut(id));
-        lock.map(|lock| std::mem::replace(&mut lock.path, path)).unwrap_or_default()
+        self.shared.registry.lock().move_file_lock(key, path).unwrap_or_default()
     }
 
     /// Releases the other names of a lock that was broken, once its holder has had time to stop.

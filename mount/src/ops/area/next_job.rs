@@ -137,7 +137,7 @@ async fn note_result(
     let follows_miss = fs.recent.take(thread, Act::MissedLock, parent, began).is_some();
     if is_cleanup(fs, caller, (parent, name), found).await {
         for lost in fences_at(fs, caller, path).await {
-            let is_first = fs.locks.registry().looked_up.insert(lost);
+            let is_first = fs.locks.registry().found_gone(lost);
             if is_first && found.is_err() {
                 fs.recent.record(thread, Act::MissedLock, parent, fs.cache.moment(), fs.tree.now());
             }
@@ -147,7 +147,7 @@ async fn note_result(
         && !inspect(&fs.locks.processes, move |processes| processes.writes_at_path(thread)).await
     {
         let lost = fences_at(fs, caller, path).await;
-        fs.locks.registry().looked_up.retain(|id| !lost.contains(id));
+        fs.locks.registry().found_again(&lost);
     }
 }
 
@@ -159,7 +159,7 @@ pub(crate) async fn left_behind(
     (parent, name): (InodeNo, &OsStr),
     shape: Shape,
 ) -> Vec<(LockId, String)> {
-    if fs.locks.registry().looked_up.is_empty() || !is_area(fs, parent) {
+    if !fs.locks.registry().is_any_found_gone() || !is_area(fs, parent) {
         return Vec::new();
     }
     let Ok(area) = fs.cache.inode(parent) else { return Vec::new() };
@@ -168,7 +168,7 @@ pub(crate) async fn left_behind(
     let left: Vec<_> = {
         let registry = fs.locks.registry();
         let is_left = |lock: &&Lock| {
-            registry.looked_up.contains(&lock.id())
+            registry.was_found_gone(lock.id())
                 && path::parent(&lock.path) == Some(&area.path)
                 && lock.znode().is_some_and(|znode| znode.has_type(shape))
         };

@@ -125,7 +125,7 @@ pub(crate) async fn note_own_pid(
         named.is_ok_and(|named| processes.lineage(thread).contains(&named))
     });
     if is_own.await {
-        file.state().stream.has_pid = true;
+        file.state().pid_written();
         fs.committer.set_timer();
     }
 }

@@ -40,7 +40,7 @@ pub(crate) async fn flush(
     if let Some(file) = fs.files.get(handle) {
         let close = fs.committer.classify_close(caller, &file).await;
         committed = fs.committer.commit(close, vec![file.clone()]).await;
-        file.note_flush_for_watchers();
+        file.state().flushed();
         // Only the opener's close reports a value that was too large: other processes may merely
         // have inherited the descriptor.
         let refusal = super::room::refusal(fs, &file.state());

@@ -9,8 +9,7 @@ use crate::ops::Filesystem;
 
 /// Asks the servers again if a file is to grow beyond its limit. Room may have been made since.
 pub(super) async fn renew(fs: &Filesystem, file: &FileHandle, length: u64) {
-    let fits = file.state().quota_length_max.is_none_or(|length_max| length <= length_max);
-    if fits || file.state().is_abandoned && length > 0 {
+    if !file.state().lacks_room(length) {
         return;
     }
     // Without an answer, keep the data and let its commit decide.
@@ -20,13 +19,13 @@ pub(super) async fn renew(fs: &Filesystem, file: &FileHandle, length: u64) {
         }
         _ => None,
     };
-    file.state().quota_length_max = length_max;
+    file.state().room_learned(length_max);
 }
 
 /// Returns the length that a file may get, and the error for a longer one.
 pub(super) fn limit(fs: &Filesystem, path: &str, file: &OpenFile) -> (usize, Errno) {
     let of_value = fs.tree.value_length_max(path);
-    match file.quota_length_max {
+    match file.room() {
         Some(length) if length < of_value as u64 => (length as usize, Errno::EDQUOT),
         _ => (of_value, Errno::EFBIG),
     }
@@ -35,5 +34,5 @@ pub(super) fn limit(fs: &Filesystem, path: &str, file: &OpenFile) -> (usize, Err
 /// Returns the error of a file whose new value was dropped because it did not fit.
 pub(super) fn refusal(fs: &Filesystem, file: &OpenFile) -> Option<Errno> {
     let (_, errno) = limit(fs, "", file);
-    file.is_abandoned.then_some(errno)
+    file.is_abandoned().then_some(errno)
 }

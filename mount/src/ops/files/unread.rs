@@ -5,8 +5,6 @@
 //! call from its cache. So for a second, the process that has opened the file gets no value of
 //! another length.
 
-use std::time::Duration;
-
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::kernel::{InodeNo, NO_THREAD};
 
@@ -16,14 +14,10 @@ use crate::caller::processes::find_process;
 use crate::files::FileHandle;
 use crate::ops::Filesystem;
 
-/// How long a program may take from its open or fstat(2) to its first read.
-const STABLE_LENGTH_TIME: Duration = Duration::from_secs(1);
-
 /// Gives an open file the newest value if it has read none. After a failure it keeps its value.
 pub(crate) async fn renew(fs: &Filesystem, caller: Caller, file: &FileHandle) {
     let Some(held) = file.state().unread_value().cloned() else { return };
-    let is_recent =
-        file.state().promised_at.is_some_and(|time| fs.tree.now() < time + STABLE_LENGTH_TIME);
+    let is_recent = file.state().is_length_promised(fs.tree.now());
     if !fs.barriers.is_settled(file.inode) && fs.tree.is_connected() {
         fs.barriers.settle(file.inode).await;
     }
@@ -48,7 +42,7 @@ pub(crate) async fn renew(fs: &Filesystem, caller: Caller, file: &FileHandle) {
             state.supply(value);
         }
     }
-    file.state().promised_at = Some(fs.tree.now());
+    file.state().promise_length(fs.tree.now());
 }
 
 /// Calls [`renew`] for all of the caller's handles of an inode, since the `GETATTR` of an fstat(2)
@@ -77,7 +71,7 @@ async fn may_be_opener(fs: &Filesystem, caller: Caller, file: &FileHandle) -> bo
 pub(super) fn reopened(fs: &Filesystem, caller: Caller, inode: InodeNo, writes: bool) {
     for file in fs.files.of(inode).iter().filter(|file| file.opening.thread == caller.thread) {
         if writes || fs.locks.processes.is_thread_of(caller.thread.as_pid(), caller.thread) {
-            file.state().promised_at = None;
+            file.state().end_promise();
         }
     }
 }
@@ -85,6 +79,6 @@ pub(super) fn reopened(fs: &Filesystem, caller: Caller, inode: InodeNo, writes: 
 /// Lets all unread handles change their length, after an fsync(2) of a directory.
 pub(crate) fn synced(fs: &Filesystem) {
     for file in fs.files.all() {
-        file.state().promised_at = None;
+        file.state().end_promise();
     }
 }

@@ -32,27 +32,22 @@ pub struct Stream {
     /// still to come.
     is_block: bool,
     /// Whether an interim commit has begun, and no final commit has succeeded since.
-    pub is_interim: bool,
+    pub(crate) is_interim: bool,
     /// Whether the servers or a fence have refused the last interim commit.
-    pub has_failed: bool,
-    pub in_doubt: Option<InDoubtAppend>,
+    pub(crate) has_failed: bool,
+    pub(crate) in_doubt: Option<InDoubtAppend>,
     /// Whether the servers have refused the `setACL` that marks a value as interim.
-    pub is_unmarked: bool,
+    pub(crate) is_unmarked: bool,
     /// Whether the file was created exclusively, and begins with the PID of its writer.
     #[serde(default)]
-    pub has_pid: bool,
+    pub(crate) has_pid: bool,
     /// Whether the warning was logged that buffered data waits for the file's close.
-    pub is_logged: bool,
+    pub(crate) is_logged: bool,
 }
 
 impl Stream {
     pub(super) fn new(mode: OpenMode) -> Stream {
         Stream { is_log: mode.append, ..Stream::default() }
-    }
-
-    /// Delays the next interim commit after a transient failure.
-    pub fn postpone(&mut self, now: Duration) {
-        self.since = now;
     }
 }
 
@@ -166,6 +161,58 @@ impl OpenFile {
     /// Returns whether other mounts take the file for one that is still being written.
     pub fn awaits_completion(&self) -> bool {
         self.is_unfinished() || self.stream.is_interim
+    }
+
+    /// Returns whether an interim commit has begun, and no final commit has succeeded since.
+    pub fn is_interim(&self) -> bool {
+        self.stream.is_interim
+    }
+
+    /// Records a final commit. Returns whether an interim one came before it.
+    pub fn completed(&mut self) -> bool {
+        std::mem::take(&mut self.stream.is_interim)
+    }
+
+    /// Delays the next interim commit after a transient failure.
+    pub fn postpone_interim(&mut self, now: Duration) {
+        self.stream.since = now;
+    }
+
+    /// Records that the servers or a fence have refused an interim commit.
+    pub fn interim_refused(&mut self) {
+        self.stream.has_failed = true;
+    }
+
+    pub fn was_interim_refused(&self) -> bool {
+        self.stream.has_failed
+    }
+
+    /// Records that the servers have refused the `setACL` that marks a value as interim.
+    pub fn mark_refused(&mut self) {
+        self.stream.is_unmarked = true;
+    }
+
+    pub fn may_mark(&self) -> bool {
+        !self.stream.is_unmarked
+    }
+
+    /// Records that the file was created exclusively, and begins with the PID of its writer.
+    pub fn pid_written(&mut self) {
+        self.stream.has_pid = true;
+    }
+
+    /// Records that the log says that buffered data waits for the file's close.
+    pub fn wait_logged(&mut self) {
+        self.stream.is_logged = true;
+    }
+
+    /// Records that the reply to an interim commit was lost. `append` is `None` for other changes.
+    pub fn reply_lost(&mut self, append: Option<InDoubtAppend>) {
+        self.stream.in_doubt = append;
+    }
+
+    pub fn append_in_doubt(&self) -> Option<&InDoubtAppend> {
+        self.stream.in_doubt.as_ref()
     }
 
     /// Like [`OpenFile::begin_commit`] for a file that stays open. The last `withheld` appended
