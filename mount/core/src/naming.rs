@@ -108,7 +108,7 @@ fn valid_znode_name(name: String) -> Result<String, NameError> {
 
 /// Encodes all bytes except ASCII letters, digits and `-._~`, like
 /// `urllib.parse.quote(…, safe="")`.
-pub fn percent_encode(bytes: &[u8]) -> PercentEncode<'_> {
+pub(crate) fn percent_encode(bytes: &[u8]) -> PercentEncode<'_> {
     const ENCODED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     percent_encoding::percent_encode(bytes, ENCODED)

@@ -60,14 +60,14 @@ pub mod pairs {
 pub mod nested {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub fn serialize<T: Serialize, S: Serializer>(
+    pub(crate) fn serialize<T: Serialize, S: Serializer>(
         outer: &Option<Option<T>>,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(outer)
     }
 
-    pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    pub(crate) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Option<Option<T>>, D::Error> {
         Ok(Vec::deserialize(deserializer)?.pop())

@@ -83,9 +83,9 @@ pub struct ViewOptions {
 /// its parts, calls the handlers that borrow them, and reports what has happened: see [`calls`]
 /// and [`replays`].
 pub struct KernelView {
-    pub inodes: InodeTable,
-    pub replies: ReplyCache,
-    pub announcer: Announcer,
+    pub(crate) inodes: InodeTable,
+    pub(crate) replies: ReplyCache,
+    pub(crate) announcer: Announcer,
     echoes: EchoFilter,
     renames: renames::Renames,
     described: Described,
@@ -101,7 +101,7 @@ pub struct KernelView {
     /// deletes its source, so a deletion with a later zxid is not part of one.
     last_written: Option<Zxid>,
     options: ViewOptions,
-    pub effects: Effects,
+    pub(crate) effects: Effects,
     status: StatusWatch,
     /// Whether remote changes are reported to local programs.
     is_announcing: bool,
@@ -171,15 +171,15 @@ impl KernelView {
         &self.inodes
     }
 
-    pub fn replies(&self) -> &ReplyCache {
+    pub(crate) fn replies(&self) -> &ReplyCache {
         &self.replies
     }
 
-    pub fn announced(&self) -> &Announced {
+    pub(crate) fn announced(&self) -> &Announced {
         &self.announcer.announced
     }
 
-    pub fn changes(&self) -> &RemoteChanges {
+    pub(crate) fn changes(&self) -> &RemoteChanges {
         &self.announcer.changes
     }
 

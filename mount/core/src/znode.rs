@@ -26,7 +26,7 @@ impl From<(Option<Bytes>, Stat)> for Content {
 
 /// Updates a directory's stat for the creation or deletion of a child. `zxid` is `None` if the
 /// watch event has none.
-pub fn count_child(stat: &mut Stat, is_created: bool, zxid: Option<Zxid>) {
+pub(crate) fn count_child(stat: &mut Stat, is_created: bool, zxid: Option<Zxid>) {
     stat.num_children = stat.num_children.saturating_add(if is_created { 1 } else { -1 });
     stat.cversion = stat.cversion.wrapping_add(1);
     stat.pzxid = zxid.unwrap_or(stat.pzxid);
@@ -89,7 +89,7 @@ impl Znode {
     }
 
     /// Returns whether the znode is a new file that its creator has left empty.
-    pub fn is_finished_empty(&self) -> bool {
+    pub(crate) fn is_finished_empty(&self) -> bool {
         (self.stat.version, self.stat.data_length) == (1, 0)
             && Metadata::of(&self.acl).created == Some(Created::Open)
     }
@@ -156,7 +156,7 @@ impl Shape {
 
     /// Returns whether the inode appears under the znode's own name, as opposed to `@data` or
     /// `NAME@dir`.
-    pub fn is_name(&self) -> bool {
+    pub(crate) fn is_name(&self) -> bool {
         matches!(self, Shape::File | Shape::Directory | Shape::Link)
     }
 }

@@ -9,7 +9,7 @@ use crate::caller::processes::Processes;
 impl FileHandle {
     /// Records that a program reads the file without seeing this handle's uncommitted changes.
     pub(crate) fn value_seen(&self) {
-        self.state().value_seen(self.is_committing());
+        self.state().value_seen(|| self.is_committing());
     }
 
     /// Like [`FileHandle::value_seen`] for a stat(2). The writer's own calls do not count, since

@@ -25,7 +25,7 @@ const SAMPLES_MAX: usize = 1024;
 
 /// The last changes of directories. Durations are times of the monotonic clock.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct DirectoryTimes {
+pub(crate) struct DirectoryTimes {
     /// Each directory's last change and LRU counter, by the hash of its path. Entries outlive a
     /// tree walk, so allocating a path for each would fragment the heap.
     directories: HashMap<u64, (LastChange, u64)>,
@@ -53,7 +53,7 @@ fn hash(path: &str) -> u64 {
 }
 
 impl DirectoryTimes {
-    pub fn new() -> DirectoryTimes {
+    pub(crate) fn new() -> DirectoryTimes {
         DirectoryTimes {
             directories: HashMap::new(),
             uses: 0,
@@ -63,7 +63,7 @@ impl DirectoryTimes {
     }
 
     /// Records that an entry of a directory was created or deleted.
-    pub fn entries_changed(&mut self, directory: &str, zxid: Option<Zxid>, now: Duration) {
+    pub(crate) fn entries_changed(&mut self, directory: &str, zxid: Option<Zxid>, now: Duration) {
         let last = self.last_change(directory);
         last.at = now;
         last.is_pending = true;
@@ -71,7 +71,7 @@ impl DirectoryTimes {
     }
 
     /// Records that a server has applied a transaction.
-    pub fn applied(&mut self, zxid: Zxid, now: Duration) {
+    pub(crate) fn applied(&mut self, zxid: Zxid, now: Duration) {
         if self
             .samples
             .last()
@@ -106,14 +106,20 @@ impl DirectoryTimes {
     }
 
     /// Records that events may have been lost until now.
-    pub fn missed(&mut self, now: Duration) {
+    pub(crate) fn missed(&mut self, now: Duration) {
         self.complete_since = now;
     }
 
     /// Returns a directory's stat with an `mtime` from which
     /// [`natural_time`](crate::metadata::natural_time) computes the time of its last change.
     /// `wall` is the time since 1970 at `now`.
-    pub fn date(&mut self, directory: &str, stat: Stat, now: Duration, wall: Duration) -> Stat {
+    pub(crate) fn date(
+        &mut self,
+        directory: &str,
+        stat: Stat,
+        now: Duration,
+        wall: Duration,
+    ) -> Stat {
         if stat.cversion == 0 {
             return stat;
         }

@@ -6,7 +6,7 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use crate::kernel::InodeNo;
 
 #[derive(Debug, Default)]
-pub struct Expiring {
+pub(crate) struct Expiring {
     /// The dentries to expire, by parent inode. A directory stays here until its task has ended.
     names: BTreeMap<InodeNo, Vec<String>>,
     /// The dentries that the task of each directory is expiring.
@@ -17,7 +17,7 @@ pub struct Expiring {
 
 impl Expiring {
     /// Queues a dentry to be expired.
-    pub fn add(&mut self, directory: InodeNo, name: String) {
+    pub(crate) fn add(&mut self, directory: InodeNo, name: String) {
         let entry = self.names.entry(directory);
         if let Entry::Vacant(_) = entry {
             self.waiting.push(directory);
@@ -26,22 +26,22 @@ impl Expiring {
     }
 
     /// Returns whether the kernel may still use a stale dentry in a directory.
-    pub fn has(&self, directory: InodeNo) -> bool {
+    pub(crate) fn has(&self, directory: InodeNo) -> bool {
         self.names.contains_key(&directory)
     }
 
     /// Returns the number of directories with stale dentries.
-    pub fn directories(&self) -> usize {
+    pub(crate) fn directories(&self) -> usize {
         self.names.len()
     }
 
     /// Returns a directory that no task is working on; give it to [`Expiring::take`].
-    pub fn next(&mut self) -> Option<InodeNo> {
+    pub(crate) fn next(&mut self) -> Option<InodeNo> {
         self.waiting.pop()
     }
 
     /// Returns the dentries of a directory to expire now. `None` ends the directory's task.
-    pub fn take(&mut self, directory: InodeNo) -> Option<Vec<String>> {
+    pub(crate) fn take(&mut self, directory: InodeNo) -> Option<Vec<String>> {
         let names = std::mem::take(self.names.get_mut(&directory)?);
         if names.is_empty() {
             self.names.remove(&directory);
@@ -53,7 +53,7 @@ impl Expiring {
     }
 
     /// Returns the dentries that may not have expired yet, as parent inode and name.
-    pub fn pending(&self) -> Vec<(InodeNo, String)> {
+    pub(crate) fn pending(&self) -> Vec<(InodeNo, String)> {
         let pending = self
             .names
             .iter()

@@ -43,7 +43,7 @@ type FastMap<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
 pub const ROOT: InodeNo = InodeNo(1);
 
 /// Lower numbers are reserved for the root and the status files.
-pub const NUMBER_MIN: InodeNo = InodeNo(1 << 10);
+pub(crate) const NUMBER_MIN: InodeNo = InodeNo(1 << 10);
 
 /// A name in the directory with the inode number `parent`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,7 +81,7 @@ pub struct Inode {
     /// A lower bound of the kernel's `i_size`.
     pub shortest: usize,
     /// Whether a program has looked the inode up, not only the replay helper.
-    pub is_accessed: bool,
+    pub(crate) is_accessed: bool,
     /// The zxid just before the latest watch event about the znode or its list of children.
     changed_after: Option<Zxid>,
     open_counts: retired::OpenCounts,
@@ -128,7 +128,7 @@ impl Inode {
 
     /// Returns whether the file may have been created after `zxid`. Any change of a directory's
     /// data may have created `@data`.
-    pub fn is_created_after(&self, zxid: Zxid) -> bool {
+    pub(crate) fn is_created_after(&self, zxid: Zxid) -> bool {
         let Stat { czxid, mzxid, .. } = self.znode.stat;
         let created = if self.shape == Shape::Data { mzxid } else { czxid };
         created > zxid && !self.may_go_back
@@ -161,7 +161,7 @@ impl Inode {
 
     /// Returns whether this is a directory that a program has looked up, and so may watch or have
     /// listed.
-    pub fn is_accessed_directory(&self) -> bool {
+    pub(crate) fn is_accessed_directory(&self) -> bool {
         self.is_accessed && self.shape.is_directory()
     }
 
@@ -224,9 +224,9 @@ pub struct InodeTable {
     /// The inodes that are [`retired`].
     retired: BTreeSet<InodeNo>,
     /// The files whose znodes were removed, until the task that evicts their inodes takes them.
-    pub removed_files: BTreeSet<InodeNo>,
+    pub(crate) removed_files: BTreeSet<InodeNo>,
     /// Whether a removed file was closed, until that task is woken.
-    pub has_closed_removed: bool,
+    pub(crate) has_closed_removed: bool,
 }
 
 impl InodeTable {
@@ -257,7 +257,7 @@ impl InodeTable {
     }
 
     /// Returns the shape of a znode's inode, not counting `NAME@dir` and `@data`.
-    pub fn shown_shape(&self, znode: &str) -> Option<Shape> {
+    pub(crate) fn shown_shape(&self, znode: &str) -> Option<Shape> {
         self.at_path(znode).map(|inode| inode.shape).find(Shape::is_name)
     }
 
@@ -278,7 +278,7 @@ impl InodeTable {
     }
 
     /// Returns the numbers of the inodes that show existing znodes at and below a path, sorted.
-    pub fn within(&self, path: &str) -> Vec<InodeNo> {
+    pub(crate) fn within(&self, path: &str) -> Vec<InodeNo> {
         let inodes = self.paths_within(path).flat_map(|path| self.at_path(path));
         let mut numbers: Vec<InodeNo> = inodes.map(|inode| inode.number).collect();
         numbers.sort_unstable();
@@ -301,7 +301,7 @@ impl InodeTable {
     /// Iterates over the table in batches. Returns the inodes at the `count` paths before `cursor`,
     /// entries before their directories, and moves the cursor. The cursor is `None` at the start
     /// and after the last batch.
-    pub fn slice(&self, cursor: &mut Option<Arc<str>>, count: usize) -> Vec<InodeNo> {
+    pub(crate) fn slice(&self, cursor: &mut Option<Arc<str>>, count: usize) -> Vec<InodeNo> {
         let end = cursor.take();
         let range = (Bound::Unbounded, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
         let paths: Vec<_> = self.sorted_paths.range::<str, _>(range).rev().take(count).collect();
@@ -346,7 +346,7 @@ impl InodeTable {
     }
 
     /// Returns the path by which the replay helper reaches an inode, without slashes at its ends.
-    pub fn shown_path(&self, number: InodeNo) -> Option<String> {
+    pub(crate) fn shown_path(&self, number: InodeNo) -> Option<String> {
         let mut names = Vec::new();
         let mut inode = self.get(number)?;
         while inode.number != ROOT {
@@ -363,7 +363,7 @@ impl InodeTable {
 
     /// Detaches the dentry of an inode after a remote change. With `znode_remains` the inode stays live,
     /// because its znode still exists with another type or name.
-    pub fn removed_remotely(&mut self, number: InodeNo, znode_remains: bool) {
+    pub(crate) fn removed_remotely(&mut self, number: InodeNo, znode_remains: bool) {
         if znode_remains { self.detach(number) } else { self.mark_gone(number) }
     }
 
@@ -379,14 +379,14 @@ impl InodeTable {
     }
 
     /// Records that the znodes at and below a path were deleted no later than a transaction.
-    pub fn displace_within(&mut self, path: &str, zxid: Zxid) {
+    pub(crate) fn displace_within(&mut self, path: &str, zxid: Zxid) {
         self.displace_older(self.within(path), zxid);
         self.displace_retired(path, zxid);
     }
 
     /// Like [`InodeTable::displace_within`], except for the inodes that the replay helper can
     /// unlink through their dentry.
-    pub fn displace_unreachable(&mut self, path: &str, zxid: Zxid) {
+    pub(crate) fn displace_unreachable(&mut self, path: &str, zxid: Zxid) {
         let is_reachable = |inode: &Inode| {
             *inode.path == *path
                 && inode.shape != Shape::Data
@@ -413,7 +413,7 @@ impl InodeTable {
 
     /// Returns the deleted inodes at a path whose watchers still need `IN_DELETE_SELF`, each only
     /// once.
-    pub fn take_displaced(&mut self, path: &str) -> Vec<(InodeNo, Shape)> {
+    pub(crate) fn take_displaced(&mut self, path: &str) -> Vec<(InodeNo, Shape)> {
         let take = |number: &InodeNo| {
             let inode = self.inodes.get_mut(number)?;
             inode.lifecycle.take_displaced().then_some((inode.number, inode.shape))
@@ -422,7 +422,7 @@ impl InodeTable {
     }
 
     /// Counts another lookup of an inode that the kernel holds, under whatever name.
-    pub fn look_up_again(&mut self, number: InodeNo) -> Option<&Inode> {
+    pub(crate) fn look_up_again(&mut self, number: InodeNo) -> Option<&Inode> {
         let inode = self.inodes.get_mut(&number)?;
         inode.lookups += 1;
         Some(inode)
@@ -519,7 +519,7 @@ impl InodeTable {
 
     /// Returns a new inode for a znode that no longer exists, and counts its lookup. The inode is
     /// indexed by neither dentry nor path, so a later znode at the same path is unaffected.
-    pub fn add_placeholder(&mut self, dentry: Dentry, shape: Shape, path: &str) -> &Inode {
+    pub(crate) fn add_placeholder(&mut self, dentry: Dentry, shape: Shape, path: &str) -> &Inode {
         let number = self.free_number(derive_number(dentry, shape, Zxid(-1)));
         self.insert_gone(Inode::new(number, dentry, shape, path.into(), Znode::default()))
     }
@@ -532,7 +532,7 @@ impl InodeTable {
 
     /// Returns whether the kernel holds a directory at a path other than the one with this number,
     /// be it deleted or under another name.
-    pub fn has_other_directory(&self, path: &str, number: Option<InodeNo>) -> bool {
+    pub(crate) fn has_other_directory(&self, path: &str, number: Option<InodeNo>) -> bool {
         let others =
             self.paths.get(path).into_iter().flatten().filter(|other| Some(**other) != number);
         others.filter_map(|other| self.get(*other)).any(|inode| inode.shape.is_directory())
@@ -578,7 +578,7 @@ impl InodeTable {
 
     /// Updates an inode's znode. `None` or another czxid means that the znode was deleted; the
     /// inode then keeps its last state.
-    pub fn update(&mut self, number: InodeNo, seen: Option<Znode>) {
+    pub(crate) fn update(&mut self, number: InodeNo, seen: Option<Znode>) {
         let Some(inode) = self.inodes.get_mut(&number) else { return };
         match seen {
             _ if !inode.is_live() => {}
@@ -593,7 +593,7 @@ impl InodeTable {
     }
 
     /// Records the stat after a write to an inode's znode, or of a newer value that was read.
-    pub fn keep_stat_of(&mut self, number: InodeNo, content: &Content) {
+    pub(crate) fn keep_stat_of(&mut self, number: InodeNo, content: &Content) {
         let Some(known) = self.get(number).map(|inode| &inode.znode) else { return };
         // Keep the `aversion` of the cached ACL, so that an outdated ACL does not look current.
         let stat = Stat { aversion: known.stat.aversion, ..content.stat };
@@ -603,21 +603,21 @@ impl InodeTable {
 
     /// Records the moment at which the kernel's cached listing of a directory was read; `None` if
     /// unknown.
-    pub fn listed(&mut self, number: InodeNo, taken: Option<Moment>) {
+    pub(crate) fn listed(&mut self, number: InodeNo, taken: Option<Moment>) {
         if let Some(inode) = self.inodes.get_mut(&number) {
             inode.listed = taken;
         }
     }
 
     /// Records that a file's `i_size` may be as small as `length`.
-    pub fn truncated(&mut self, number: InodeNo, length: usize) {
+    pub(crate) fn truncated(&mut self, number: InodeNo, length: usize) {
         if let Some(inode) = self.inodes.get_mut(&number) {
             inode.shortest = inode.shortest.min(length);
         }
     }
 
     /// Records that a file's `i_size` is at least `length`.
-    pub fn extended(&mut self, number: InodeNo, length: usize) {
+    pub(crate) fn extended(&mut self, number: InodeNo, length: usize) {
         if let Some(inode) = self.inodes.get_mut(&number) {
             inode.shortest = length.min(inode.length());
         }
@@ -625,7 +625,7 @@ impl InodeTable {
 
     /// Removes a dentry after a local change, and returns the number of its inode if the kernel
     /// holds it.
-    pub fn unlink(&mut self, parent: InodeNo, name: &str) -> Option<InodeNo> {
+    pub(crate) fn unlink(&mut self, parent: InodeNo, name: &str) -> Option<InodeNo> {
         let number = self.find(parent, name)?.number;
         self.end(number, Lifecycle::unlink);
         Some(number)
@@ -663,7 +663,7 @@ impl InodeTable {
     /// Applies a local rename, and returns the replaced inode if the kernel holds one. `created`
     /// has the stats of the znodes at their new paths. `acl` is the target's ACL if the rename has
     /// only set the data of an existing znode.
-    pub fn rename(
+    pub(crate) fn rename(
         &mut self,
         from: Dentry,
         to: Dentry,
@@ -721,7 +721,7 @@ impl InodeTable {
     }
 
     /// Sets the ACL of a znode.
-    pub fn set_acl(&mut self, path: &str, acl: &Arc<[Acl]>) {
+    pub(crate) fn set_acl(&mut self, path: &str, acl: &Arc<[Acl]>) {
         for number in self.paths.get(path).into_iter().flatten() {
             if let Some(inode) = self.inodes.get_mut(number)
                 && inode.is_live()
@@ -732,7 +732,7 @@ impl InodeTable {
     }
 
     /// Exchanges the names of two files whose data was exchanged.
-    pub fn exchange(&mut self, left: Dentry, right: Dentry) {
+    pub(crate) fn exchange(&mut self, left: Dentry, right: Dentry) {
         let inodes = [left, right].map(|Dentry { parent, name }| self.find(parent, name).cloned());
         let [Some(first), Some(second)] = inodes else { return };
         // Each inode takes the other's dentry and znode, and keeps its number.

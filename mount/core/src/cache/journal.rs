@@ -54,24 +54,24 @@ impl Journal {
     }
 
     /// Records that a znode was created or set.
-    pub fn written(&mut self, znode: &str) {
+    pub(crate) fn written(&mut self, znode: &str) {
         self.push(znode, Kind::Written);
     }
 
     /// Records a deletion, which counts as a change of all the znode's children: a filtered watch
     /// does not report the children of a later znode at the same path.
-    pub fn deleted(&mut self, znode: &str) {
+    pub(crate) fn deleted(&mut self, znode: &str) {
         self.push(znode, Kind::Deleted);
     }
 
     /// Records that an ACL was set, which affects no other znode.
-    pub fn acl_set(&mut self, znode: &str) {
+    pub(crate) fn acl_set(&mut self, znode: &str) {
         self.push(znode, Kind::Acl);
     }
 
     /// Records that a directory may have a new child, whose name the mount is not told. That only
     /// concerns [`Journal::has_hidden_sibling`].
-    pub fn hidden_child_changed(&mut self, directory: &str) {
+    pub(crate) fn hidden_child_changed(&mut self, directory: &str) {
         self.push(directory, Kind::HiddenChild);
     }
 
@@ -90,25 +90,25 @@ impl Journal {
     }
 
     /// Records that watch events may be missing, so that no reply to an earlier request is cached.
-    pub fn interrupt(&mut self) {
+    pub(crate) fn interrupt(&mut self) {
         self.latest.clear();
         self.clock += 1;
     }
 
     /// Records whether `-o stale` answers requests from now on.
-    pub fn set_stale(&mut self, is_stale: bool) {
+    pub(crate) fn set_stale(&mut self, is_stale: bool) {
         self.is_stale = is_stale;
         self.interrupt();
     }
 
     /// Returns whether a znode, its children or grandchildren may have changed after `since`.
-    pub fn has_changed(&self, since: Moment, znode: &str) -> bool {
+    pub(crate) fn has_changed(&self, since: Moment, znode: &str) -> bool {
         self.changes(since, znode).is_none_or(|mut changes| changes.next().is_some())
     }
 
     /// Returns whether a child that the mount may not read may have appeared in a znode's directory
     /// after `since`. That child could be the znode itself.
-    pub fn has_hidden_sibling(&self, since: Moment, znode: &str) -> bool {
+    pub(crate) fn has_hidden_sibling(&self, since: Moment, znode: &str) -> bool {
         let directory = path::parent(znode).map(hash);
         let hides = |change: &Touched| {
             change.kind == Kind::HiddenChild && Some(change.paths[0]) == directory
@@ -117,7 +117,7 @@ impl Journal {
     }
 
     /// Returns whether a directory was certainly not deleted since.
-    pub fn has_survived(&self, since: Moment, directory: &str) -> bool {
+    pub(crate) fn has_survived(&self, since: Moment, directory: &str) -> bool {
         let wanted = hash(directory);
         let deletes = |change: &Touched| change.kind == Kind::Deleted && change.paths[0] == wanted;
         self.changes(since, directory).is_some_and(|mut changes| !changes.any(deletes))
@@ -126,19 +126,19 @@ impl Journal {
     /// Returns the current moment if a znode has changed exactly once after `since`. That change is
     /// the caller's own, whose echo precedes its reply, so the reply may be cached. ACL changes
     /// before it are ignored.
-    pub fn after_own(&self, since: Moment, znode: &str) -> Option<Moment> {
+    pub(crate) fn after_own(&self, since: Moment, znode: &str) -> Option<Moment> {
         let changes = self.changes(since, znode)?.skip_while(|change| change.kind == Kind::Acl);
         (changes.count() == 1).then_some(self.now())
     }
 
     /// Like [`Journal::after_own`], but ignores all ACL changes.
-    pub fn after_own_value(&self, since: Moment, znode: &str) -> Option<Moment> {
+    pub(crate) fn after_own_value(&self, since: Moment, znode: &str) -> Option<Moment> {
         let changes = self.changes(since, znode)?.filter(|change| change.kind != Kind::Acl);
         (changes.count() == 1).then_some(self.now())
     }
 
     /// Like [`Journal::after_own`], for a caller that has set the ACL.
-    pub fn after_own_acl(&self, since: Moment, znode: &str) -> Option<Moment> {
+    pub(crate) fn after_own_acl(&self, since: Moment, znode: &str) -> Option<Moment> {
         self.changes(since, znode)?.map(|change| change.kind).eq([Kind::Acl]).then_some(self.now())
     }
 
@@ -164,7 +164,7 @@ impl Journal {
 
     /// Creates the journal for a take-over. All moments up to the predecessor's `last` count as
     /// outdated.
-    pub fn after(last: Moment) -> Journal {
+    pub(crate) fn after(last: Moment) -> Journal {
         Journal { clock: last.0 + 1, ..Journal::default() }
     }
 }

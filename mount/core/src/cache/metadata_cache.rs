@@ -22,7 +22,7 @@ use crate::limit::Budget;
 use crate::znode::{Content, Znode, count_child};
 
 /// How long an ACL counts as current if no event reports its changes.
-pub const ACL_VALIDITY: Duration = Duration::from_secs(1);
+pub(crate) const ACL_VALIDITY: Duration = Duration::from_secs(1);
 
 /// The memory overhead of a cached directory, in units of one cached name.
 const DIRECTORY_COST: usize = 4;
@@ -38,15 +38,15 @@ pub enum Follows {
 
 /// The last known state of a znode.
 pub struct Entry {
-    pub znode: Znode,
+    pub(crate) znode: Znode,
     /// When a server last sent or confirmed the znode's ACL.
     seen: Duration,
     /// The entry may be served once the count of replies has reached this value.
     confirmed_by: u64,
-    pub is_directory: bool,
+    pub(crate) is_directory: bool,
     /// Whether the mount follows this directory. Otherwise a change of its children causes a watch
     /// event only if it changes the file type.
-    pub is_followed: bool,
+    pub(crate) is_followed: bool,
     /// Whether the znode has changed and no watch event has carried its new state.
     is_outdated: bool,
 }
@@ -75,7 +75,7 @@ pub struct MetadataCache {
     replies: u64,
     /// Whether the server also reports changes of ACLs, and of children that the mount may not
     /// read.
-    pub has_all_events: bool,
+    pub(crate) has_all_events: bool,
     /// Most znodes have the same ACL as their neighbors, and share its memory.
     last_acl: Arc<[Acl]>,
 }
@@ -183,7 +183,7 @@ impl MetadataCache {
     }
 
     /// Returns what is known of a znode, however old.
-    pub fn entry(&self, znode: &str) -> Option<&Entry> {
+    pub(crate) fn entry(&self, znode: &str) -> Option<&Entry> {
         let (directory, name) = place(znode);
         self.directories.peek(directory)?.entries.get(name)?.as_deref()
     }
@@ -214,7 +214,7 @@ impl MetadataCache {
     }
 
     /// Returns the present state of a znode.
-    pub fn state(&mut self, znode: &str, now: Duration) -> Option<&Znode> {
+    pub(crate) fn state(&mut self, znode: &str, now: Duration) -> Option<&Znode> {
         let (directory, _) = place(znode);
         self.directories.get_mut(directory)?.is_unused = false;
         let entry = self.confirmed(znode)?;
@@ -223,7 +223,7 @@ impl MetadataCache {
 
     /// Returns a cached state whose data and file type are current. Its ACL and its count of
     /// children may be stale.
-    pub fn kind(&self, znode: &str) -> Option<&Znode> {
+    pub(crate) fn kind(&self, znode: &str) -> Option<&Znode> {
         Some(&self.confirmed(znode)?.znode)
     }
 
@@ -233,7 +233,7 @@ impl MetadataCache {
     }
 
     /// Returns the present children of a directory in the order of their names, and its stat.
-    pub fn names(&mut self, directory: &str, now: Duration) -> Option<(Vec<String>, Stat)> {
+    pub(crate) fn names(&mut self, directory: &str, now: Duration) -> Option<(Vec<String>, Stat)> {
         let (entries, stat) = self.all_entries(directory, now)?;
         Some((entries.keys().map(|name| name.to_string()).collect(), stat))
     }
@@ -259,7 +259,7 @@ impl MetadataCache {
     }
 
     /// Returns the number of names in a directory if it was listed.
-    pub fn listed(&self, directory: &str) -> Option<usize> {
+    pub(crate) fn listed(&self, directory: &str) -> Option<usize> {
         let known = self.directories.peek(directory)?;
         known.listed.map(|_| known.entries.len())
     }
@@ -360,7 +360,7 @@ impl MetadataCache {
 
     /// Counts a reply of the server, after which the entries that watch events have changed may be
     /// served.
-    pub fn confirm(&mut self) {
+    pub(crate) fn confirm(&mut self) {
         self.replies += 1;
     }
 
@@ -372,7 +372,7 @@ impl MetadataCache {
     }
 
     /// Forgets a znode whose changes, even its deletion, may not be reported.
-    pub fn forget(&mut self, znode: &str) {
+    pub(crate) fn forget(&mut self, znode: &str) {
         self.remove_directory(znode);
         if let Some(slot) = self.slot(znode) {
             *slot = None;

@@ -31,7 +31,7 @@ const ABSENCE_VALIDITY: Duration = Duration::from_secs(10);
 
 pub struct ReplyCache {
     pub(crate) journal: Journal,
-    pub metadata: MetadataCache,
+    pub(crate) metadata: MetadataCache,
     /// The moment at which watch events for ACLs were requested; `None` if the watch has changed
     /// since.
     attributes_asked: Option<Moment>,
@@ -46,9 +46,9 @@ pub struct ReplyCache {
     /// expired. Each has the moment and the time at which it was absent.
     pub(crate) absent: LruCache<Box<str>, (Moment, Duration)>,
     /// Whether the kernel and this process may cache replies.
-    pub is_caching: bool,
+    pub(crate) is_caching: bool,
     /// The time of the monotonic clock.
-    pub now: Duration,
+    pub(crate) now: Duration,
 }
 
 impl ReplyCache {
@@ -72,7 +72,7 @@ impl ReplyCache {
     }
 
     /// Returns the current moment, to check the validity of replies to requests sent now.
-    pub fn moment(&self) -> Moment {
+    pub(crate) fn moment(&self) -> Moment {
         self.journal.now()
     }
 
@@ -86,18 +86,18 @@ impl ReplyCache {
     }
 
     /// Returns whether a znode, its children or grandchildren may have changed after `since`.
-    pub fn has_changed(&self, since: Moment, znode: &str) -> bool {
+    pub(crate) fn has_changed(&self, since: Moment, znode: &str) -> bool {
         self.journal.has_changed(since, znode)
     }
 
     /// Returns whether the reply to a request about a znode, sent at that moment, may be cached.
-    pub fn may_keep(&self, asked: Moment, znode: &str) -> bool {
+    pub(crate) fn may_keep(&self, asked: Moment, znode: &str) -> bool {
         self.is_caching && !self.has_changed(asked, znode)
     }
 
     /// Returns the moment as of which the result of a local change, requested at `asked`, may be
     /// cached. Returns `None` if the znode had other changes too, or no echo came.
-    pub fn after_own(&mut self, asked: Moment, znode: &str) -> Option<Moment> {
+    pub(crate) fn after_own(&mut self, asked: Moment, znode: &str) -> Option<Moment> {
         if !self.has_changed(asked, znode) {
             // A znode that the mount may not read causes no echo, so invalidate its directory here.
             self.journal.written(znode);
@@ -110,7 +110,7 @@ impl ReplyCache {
 
     /// Like [`ReplyCache::after_own`], for a `setACL` on a server that sends no watch events for
     /// ACLs.
-    pub fn after_own_acl(&self, asked: Moment, znode: &str) -> Option<Moment> {
+    pub(crate) fn after_own_acl(&self, asked: Moment, znode: &str) -> Option<Moment> {
         if self.metadata.has_all_events || self.metadata.entry(znode).is_none() {
             return None;
         }
@@ -118,14 +118,14 @@ impl ReplyCache {
     }
 
     /// Returns how long the kernel may cache the ACL that was last answered for a znode.
-    pub fn acl_validity(&self, znode: &str) -> Duration {
+    pub(crate) fn acl_validity(&self, znode: &str) -> Duration {
         self.metadata
             .entry(znode)
             .map_or(ACL_VALIDITY, |entry| self.metadata.validity(entry, self.now))
     }
 
     /// Caches the absence of a znode after a local deletion that was requested at `asked`.
-    pub fn keep_deleted(&mut self, asked: Moment, znode: &str) {
+    pub(crate) fn keep_deleted(&mut self, asked: Moment, znode: &str) {
         if let Some(as_of) = self.after_own(asked, znode)
             && !self.journal.has_hidden_sibling(asked, znode)
         {
@@ -174,7 +174,7 @@ impl ReplyCache {
 
     /// Caches the value of a commit that was requested at `asked`, unless the znode had other
     /// changes too.
-    pub fn keep_committed(&mut self, asked: Moment, inode: &Inode, value: Content) {
+    pub(crate) fn keep_committed(&mut self, asked: Moment, inode: &Inode, value: Content) {
         // If the znode was deleted right after the commit, its open files must keep the committed
         // value.
         let removed = self.removed.peek(&inode.number);

@@ -32,7 +32,7 @@ impl Kept {
 }
 
 /// Values by the path of their znode or another key.
-pub struct ValueCache<K: Hash + Eq + ?Sized> {
+pub(crate) struct ValueCache<K: Hash + Eq + ?Sized> {
     values: LruCache<Arc<K>, Kept>,
     /// The used and the maximum number of bytes.
     size: usize,
@@ -45,11 +45,11 @@ fn cost(value: &Content) -> usize {
 
 impl<K: Hash + Eq + ?Sized> ValueCache<K> {
     /// Creates an empty cache for this many bytes; 0 disables it.
-    pub fn new(size_max: usize) -> ValueCache<K> {
+    pub(crate) fn new(size_max: usize) -> ValueCache<K> {
         ValueCache { values: LruCache::unbounded(), size: 0, size_max }
     }
 
-    pub fn insert(&mut self, key: Arc<K>, value: Content, now: Duration) {
+    pub(crate) fn insert(&mut self, key: Arc<K>, value: Content, now: Duration) {
         let cost = cost(&value);
         self.remove(&*key);
         if cost > self.size_max {
@@ -64,42 +64,42 @@ impl<K: Hash + Eq + ?Sized> ValueCache<K> {
     }
 
     /// Returns a value that is up to date and not older than `age_max`.
-    pub fn get(&mut self, key: &K, now: Duration, age_max: Duration) -> Option<Content> {
+    pub(crate) fn get(&mut self, key: &K, now: Duration, age_max: Duration) -> Option<Content> {
         let kept = self.values.get(key)?;
         kept.is_recent(now, age_max).then(|| kept.value.clone())
     }
 
     /// Returns whether [`ValueCache::get`] would return a value, without updating the LRU order.
-    pub fn has(&self, key: &K, now: Duration, age_max: Duration) -> bool {
+    pub(crate) fn has(&self, key: &K, now: Duration, age_max: Duration) -> bool {
         self.values.peek(key).is_some_and(|kept| kept.is_recent(now, age_max))
     }
 
     /// Returns the last known value of any age without updating the LRU order.
-    pub fn peek(&self, key: &K) -> Option<&Content> {
+    pub(crate) fn peek(&self, key: &K) -> Option<&Content> {
         self.values.peek(key).map(|kept| &kept.value)
     }
 
     /// Returns the last known value of any age.
-    pub fn last(&mut self, key: &K) -> Option<Content> {
+    pub(crate) fn last(&mut self, key: &K) -> Option<Content> {
         self.values.get(key).map(|kept| kept.value.clone())
     }
 
     /// Marks a value as outdated after a reported change.
-    pub fn outdate(&mut self, key: &K) {
+    pub(crate) fn outdate(&mut self, key: &K) {
         if let Some(kept) = self.values.peek_mut(key) {
             kept.is_current = false;
         }
     }
 
     /// Marks all values as outdated, since changes are no longer reported.
-    pub fn outdate_all(&mut self) {
+    pub(crate) fn outdate_all(&mut self) {
         for (_, kept) in &mut self.values {
             kept.is_current = false;
         }
     }
 
     /// Keeps only some values, and frees the space of the others.
-    pub fn retain(&mut self, mut stays: impl FnMut(&K) -> bool) {
+    pub(crate) fn retain(&mut self, mut stays: impl FnMut(&K) -> bool) {
         let mut old = std::mem::replace(&mut self.values, LruCache::unbounded());
         while let Some((key, kept)) = old.pop_lru() {
             if stays(&key) {
@@ -111,23 +111,23 @@ impl<K: Hash + Eq + ?Sized> ValueCache<K> {
     }
 
     /// Removes a value and returns it.
-    pub fn remove(&mut self, key: &K) -> Option<Content> {
+    pub(crate) fn remove(&mut self, key: &K) -> Option<Content> {
         let kept = self.values.pop(key)?;
         self.size -= cost(&kept.value);
         Some(kept.value)
     }
 
-    pub fn size_max(&self) -> usize {
+    pub(crate) fn size_max(&self) -> usize {
         self.size_max
     }
 
     /// Returns the number of bytes used.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.size
     }
 
     /// Returns the values, least recently used first.
-    pub fn iter(&self) -> impl Iterator<Item = (&K, &Content)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &Content)> {
         self.values.iter().rev().map(|(key, kept)| (&**key, &kept.value))
     }
 }

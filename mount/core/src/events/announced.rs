@@ -37,7 +37,7 @@ impl AnnouncedKind {
     }
 
     /// Returns the shape of this type. An unknown type counts as a file.
-    pub fn shape(self) -> Shape {
+    pub(crate) fn shape(self) -> Shape {
         if self == AnnouncedKind::Directory { Shape::Directory } else { Shape::File }
     }
 }
@@ -46,12 +46,12 @@ impl AnnouncedKind {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Child {
     /// The transaction that created the znode, or 0 if unknown.
-    pub czxid: Zxid,
+    pub(crate) czxid: Zxid,
     /// The transaction that last set the znode's data, or 0 if unknown.
-    pub mzxid: Zxid,
-    pub kind: AnnouncedKind,
+    pub(crate) mzxid: Zxid,
+    pub(crate) kind: AnnouncedKind,
     /// Whether the znode's data is known not to be empty.
-    pub has_data: bool,
+    pub(crate) has_data: bool,
 }
 
 impl Child {
@@ -67,7 +67,7 @@ impl Child {
 
     /// Returns whether `now` is another znode than the announced one. If the announced czxid is
     /// unknown, any znode created after `reported_up_to` is.
-    pub fn was_replaced(&self, now: &Stat, reported_up_to: Zxid) -> bool {
+    pub(crate) fn was_replaced(&self, now: &Stat, reported_up_to: Zxid) -> bool {
         match self.czxid {
             Zxid::ZERO => now.czxid > reported_up_to,
             known => known != now.czxid,
@@ -76,7 +76,7 @@ impl Child {
 
     /// Returns whether `now` has another mzxid than the announced one or, if that is unknown, one
     /// after `reported_up_to`.
-    pub fn was_set(&self, now: &Stat, reported_up_to: Zxid) -> bool {
+    pub(crate) fn was_set(&self, now: &Stat, reported_up_to: Zxid) -> bool {
         match self.mzxid {
             Zxid::ZERO => now.mzxid > reported_up_to,
             known => known != now.mzxid,
@@ -161,7 +161,7 @@ impl Announced {
 
     /// Queues a survey for a directory that a program has accessed for the first time, even if an
     /// earlier directory at the same path was surveyed.
-    pub fn hold_anew(&mut self, directory: &Arc<str>) {
+    pub(crate) fn hold_anew(&mut self, directory: &Arc<str>) {
         let known = self.directories.entry(directory.clone()).or_default();
         known.is_complete = false;
         known.survey = Survey::default();
@@ -176,7 +176,7 @@ impl Announced {
     }
 
     /// Like [`Announced::release`] for a directory and all below it.
-    pub fn release_within(&mut self, directory: &str) {
+    pub(crate) fn release_within(&mut self, directory: &str) {
         let prefix: Arc<str> = format!("{directory}/").into();
         let later = self.directories.range(prefix.clone()..).map(|(path, _)| path.clone());
         for below in later.take_while(|path| path.starts_with(&*prefix)).collect::<Vec<_>>() {
@@ -187,7 +187,7 @@ impl Announced {
 
     /// Records that a lookup or listing has shown a znode to a program. In a surveyed directory, a
     /// new znode becomes announced only through its replay.
-    pub fn observe(&mut self, znode: &str, mut child: Child) {
+    pub(crate) fn observe(&mut self, znode: &str, mut child: Child) {
         // The comparison must still find a value that was set during an outage.
         if self.missed_of(znode).is_some_and(|reported| child.mzxid > reported) {
             child.mzxid = Zxid::ZERO;
@@ -218,12 +218,12 @@ impl Announced {
     }
 
     /// Returns the znodes that programs have seen before a comparison could report them.
-    pub fn seen(&self) -> &HashSet<Arc<str>> {
+    pub(crate) fn seen(&self) -> &HashSet<Arc<str>> {
         &self.seen
     }
 
     /// Records a difference found by a comparison, which is still to be reported.
-    pub fn found(&mut self, znode: &str, reported_up_to: Zxid) {
+    pub(crate) fn found(&mut self, znode: &str, reported_up_to: Zxid) {
         self.due.entry(znode.into()).or_insert(reported_up_to);
     }
 
@@ -245,7 +245,7 @@ impl Announced {
 
     /// Returns the transaction up to which changes of a znode were reported, if some may have been
     /// missed.
-    pub fn missed_of(&self, znode: &str) -> Option<Zxid> {
+    pub(crate) fn missed_of(&self, znode: &str) -> Option<Zxid> {
         self.due.get(znode).copied().or(self.reported_up_to)
     }
 
@@ -309,14 +309,14 @@ impl Announced {
     }
 
     /// Guesses the type of a znode that was deleted before the mount could ask, and never set.
-    pub fn likely_shape(&self, znode: &str) -> Shape {
+    pub(crate) fn likely_shape(&self, znode: &str) -> Shape {
         let directory = path::parent(znode).and_then(|parent| self.directories.get(parent));
         let gets_files = directory.is_some_and(|known| known.gets_files);
         if gets_files { Shape::File } else { Shape::Directory }
     }
 
     /// Records that a program has opened a directory. Only the first time counts.
-    pub fn opened(&mut self, directory: &str, now: Duration) {
+    pub(crate) fn opened(&mut self, directory: &str, now: Duration) {
         if let Some(known) = self.directories.get_mut(directory)
             && matches!(known.first_listing, FirstListing::NotYet)
         {
@@ -325,7 +325,7 @@ impl Announced {
     }
 
     /// Records that a program has closed a directory. Only the first time counts.
-    pub fn closed(&mut self, directory: &str, now: Duration) {
+    pub(crate) fn closed(&mut self, directory: &str, now: Duration) {
         if let Some(known) = self.directories.get_mut(directory)
             && matches!(known.first_listing, FirstListing::Open(_))
         {
@@ -334,7 +334,7 @@ impl Announced {
     }
 
     /// Returns whether a directory is being listed for the first time, or just was.
-    pub fn is_being_entered(&self, directory: &str, now: Duration) -> bool {
+    pub(crate) fn is_being_entered(&self, directory: &str, now: Duration) -> bool {
         match self.directories.get(directory).map(|known| known.first_listing) {
             Some(FirstListing::Open(since)) => now < since + LISTING_TIME_MAX,
             Some(FirstListing::Closed(since)) => now < since + WATCHING_TIME_MAX,
@@ -349,38 +349,38 @@ impl Announced {
     }
 
     /// Returns the announced state of a znode.
-    pub fn child(&self, znode: &str) -> Option<Child> {
+    pub(crate) fn child(&self, znode: &str) -> Option<Child> {
         let directory = self.directories.get(path::parent(znode)?)?;
         directory.children.get(path::name(znode)).copied()
     }
 
     /// Records that a directory was deleted, before the deletion is replayed.
-    pub fn outdate(&mut self, znode: &str) {
+    pub(crate) fn outdate(&mut self, znode: &str) {
         if let Some(directory) = self.directories.get_mut(znode) {
             directory.is_outdated = true;
         }
     }
 
     /// Returns whether a directory that the kernel holds at this path may have been deleted.
-    pub fn is_outdated(&self, directory: &str) -> bool {
+    pub(crate) fn is_outdated(&self, directory: &str) -> bool {
         self.missed_of(directory).is_some()
             || self.directories.get(directory).is_some_and(|known| known.is_outdated)
     }
 
     /// Returns the directories that the kernel holds.
-    pub fn directories(&self) -> Vec<Arc<str>> {
+    pub(crate) fn directories(&self) -> Vec<Arc<str>> {
         self.directories.keys().cloned().collect()
     }
 
     /// Returns the announced names in a directory.
-    pub fn names(&self, directory: &str) -> Vec<String> {
+    pub(crate) fn names(&self, directory: &str) -> Vec<String> {
         let names =
             self.directories.get(directory).into_iter().flat_map(|known| known.children.keys());
         names.map(|name| name.to_string()).collect()
     }
 
     /// Returns whether all names in a directory are known; `None` if the kernel does not hold it.
-    pub fn is_complete(&self, directory: &str) -> Option<bool> {
+    pub(crate) fn is_complete(&self, directory: &str) -> Option<bool> {
         Some(self.directories.get(directory)?.is_complete)
     }
 
@@ -397,12 +397,12 @@ impl Announced {
     }
 
     /// Returns whether a restore from a backup may have brought znodes back with their old zxids.
-    pub fn may_be_restored(&self) -> bool {
+    pub(crate) fn may_be_restored(&self) -> bool {
         self.may_be_restored
     }
 
     /// Returns whether a znode is not announced although its directory is fully surveyed.
-    pub fn lacks(&self, znode: &str) -> bool {
+    pub(crate) fn lacks(&self, znode: &str) -> bool {
         let directory = path::parent(znode).and_then(|parent| self.directories.get(parent));
         directory.is_some_and(|known| {
             known.is_complete
@@ -412,14 +412,14 @@ impl Announced {
     }
 
     /// Returns the missed changes, if any.
-    pub fn missed(&self) -> Option<Missed> {
+    pub(crate) fn missed(&self) -> Option<Missed> {
         let reported_up_to = self.reported_up_to?;
         Some(Missed { reported_up_to, misses: self.misses })
     }
 
     /// Records that a comparison has covered the gap `missed`. Returns false if more events were
     /// lost meanwhile, so that another comparison is needed.
-    pub fn caught_up(&mut self, missed: Missed) -> bool {
+    pub(crate) fn caught_up(&mut self, missed: Missed) -> bool {
         if self.misses != missed.misses {
             return false;
         }
@@ -430,7 +430,7 @@ impl Announced {
     }
 
     /// Returns the number of znodes remembered.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.names
     }
 }

@@ -30,31 +30,31 @@ pub struct Announcer {
 #[derive(Clone, Copy)]
 pub struct Replayed {
     /// The file type, if the replay has created the directory entry.
-    pub appeared: Option<Shape>,
-    pub has_value: bool,
+    pub(crate) appeared: Option<Shape>,
+    pub(crate) has_value: bool,
     /// The type of the inode that the kernel now holds under the znode's name.
-    pub held: Option<Shape>,
+    pub(crate) held: Option<Shape>,
     /// The replayed state is at least as new as this zxid.
-    pub as_of: Zxid,
+    pub(crate) as_of: Zxid,
 }
 
 impl Announcer {
     /// Continues the work of a predecessor, whose tasks no longer exist.
-    pub fn resume(&mut self) {
+    pub(crate) fn resume(&mut self) {
         self.announced.survey_again();
         self.changes.take_back();
         self.is_comparison_due = self.announced.missed().is_some();
     }
 
     /// Records an event, and whether it is known to be the last of its transaction.
-    pub fn event_received(&mut self, change: &ZnodeChange, is_last: bool) {
+    pub(crate) fn event_received(&mut self, change: &ZnodeChange, is_last: bool) {
         self.received_up_to = match change.zxid {
             Some(zxid) if is_last => zxid,
             _ => change.after,
         };
     }
 
-    pub fn session_changed(&mut self, state: SessionState, answered: Zxid) {
+    pub(crate) fn session_changed(&mut self, state: SessionState, answered: Zxid) {
         match state {
             // Events precede any reply that shows their changes.
             SessionState::Suspended => self.announced.miss(answered.max(self.received_up_to)),
@@ -65,23 +65,23 @@ impl Announcer {
     }
 
     /// Records that changes after a transaction are not queued, so that a comparison is needed.
-    pub fn miss(&mut self, after: Zxid) {
+    pub(crate) fn miss(&mut self, after: Zxid) {
         self.announced.miss(after);
         self.compare_again();
     }
 
-    pub fn compare_again(&mut self) {
+    pub(crate) fn compare_again(&mut self) {
         self.is_comparison_due = true;
     }
 
     /// Returns whether a comparison is due, which the caller must start.
-    pub fn take_comparison(&mut self) -> bool {
+    pub(crate) fn take_comparison(&mut self) -> bool {
         std::mem::take(&mut self.is_comparison_due)
     }
 
     /// Records a local change, for which the kernel has sent the inotify event itself. `held` is
     /// the type of the inode under the znode's name.
-    pub fn changed_here(&mut self, change: &ZnodeChange, held: Option<Shape>) {
+    pub(crate) fn changed_here(&mut self, change: &ZnodeChange, held: Option<Shape>) {
         let znode = &change.path;
         let zxid = change.zxid.unwrap_or(Zxid::ZERO);
         match change.kind {
@@ -105,7 +105,13 @@ impl Announcer {
     }
 
     /// Queues `IN_CREATE` for the real name of a znode that was created locally with a suffix.
-    pub fn created_with_suffix(&mut self, znode: &str, shape: Shape, czxid: Zxid, answered: Zxid) {
+    pub(crate) fn created_with_suffix(
+        &mut self,
+        znode: &str,
+        shape: Shape,
+        czxid: Zxid,
+        answered: Zxid,
+    ) {
         if !self.changes.queue_suffixed(znode, shape, answered) {
             self.announced.leave_to_comparison(znode);
             self.miss(Zxid(czxid.0 - 1));
@@ -113,7 +119,7 @@ impl Announcer {
     }
 
     /// Queues another inotify event for a local write.
-    pub fn reannounce_write(&mut self, znode: &str, zxid: Zxid, omits_close: bool) {
+    pub(crate) fn reannounce_write(&mut self, znode: &str, zxid: Zxid, omits_close: bool) {
         if !self.changes.queue_own_value(znode, zxid, omits_close) {
             self.set_here.remove(znode);
             self.announced.mark_set(znode, Zxid::ZERO);
@@ -123,7 +129,7 @@ impl Announcer {
 
     /// Records a local rename onto `znode` that began after the zxid `begun`. The rename may have
     /// set the data of a znode whose remote creation is still queued.
-    pub fn name_taken(&mut self, znode: &str, begun: Zxid) {
+    pub(crate) fn name_taken(&mut self, znode: &str, begun: Zxid) {
         let known = self.announced.child(znode);
         let last_set = known.map(|known| known.mzxid).max(self.set_here.get(znode).copied());
         // Remote changes after the rename may be queued before rename(2) returns, and must still be
@@ -150,7 +156,7 @@ impl Announcer {
     }
 
     /// Records what programs know after the replay of a change that has led to the state `now`.
-    pub fn replayed(
+    pub(crate) fn replayed(
         &mut self,
         znode: &str,
         remote: &PendingChange,
@@ -205,7 +211,12 @@ impl Announcer {
 
     /// Like [`Announcer::replayed`], for a change whose znode later queued changes have deleted or
     /// recreated.
-    pub fn past_replayed(&mut self, znode: &str, remote: &PendingChange, appeared: Option<Shape>) {
+    pub(crate) fn past_replayed(
+        &mut self,
+        znode: &str,
+        remote: &PendingChange,
+        appeared: Option<Shape>,
+    ) {
         let czxid = remote.zxid.unwrap_or(Zxid::ZERO);
         match appeared.map(AnnouncedKind::of) {
             _ if self.changes.is_overtaken(znode) => {}
@@ -234,7 +245,7 @@ impl Announcer {
     }
 
     /// Removes a replayed change from the queue.
-    pub fn finish(&mut self, znode: &str, number: ChangeNo) {
+    pub(crate) fn finish(&mut self, znode: &str, number: ChangeNo) {
         let is_reported = !self.changes.is_overtaken(znode);
         self.changes.finish(number);
         if self.changes.is_empty() {

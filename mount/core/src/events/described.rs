@@ -15,7 +15,7 @@ use crate::limit::Limit;
 /// The number of znodes to remember, unless more wait for their replay.
 const ZNODES_MAX: Limit = Limit::new(64, 1);
 
-pub struct Described {
+pub(crate) struct Described {
     /// The details that the filtered watch adds to the next event.
     next: Option<EventDetail>,
     /// By path, the state that the last watch event has carried, and that event's zxid.
@@ -27,7 +27,7 @@ pub struct Described {
 }
 
 impl Described {
-    pub fn new() -> Described {
+    pub(crate) fn new() -> Described {
         Described {
             next: None,
             znodes: LruCache::unbounded(),
@@ -38,11 +38,11 @@ impl Described {
     }
 
     /// Stores the details that the filtered watch adds to the next event.
-    pub fn expect(&mut self, detail: &EventDetail) {
+    pub(crate) fn expect(&mut self, detail: &EventDetail) {
         self.next = Some(detail.clone());
     }
 
-    pub fn reported(&mut self, change: &ZnodeChange) {
+    pub(crate) fn reported(&mut self, change: &ZnodeChange) {
         self.forget(&change.path);
         // A creation or deletion outdates the parent's state, unless that is from the same
         // transaction.
@@ -64,7 +64,7 @@ impl Described {
     }
 
     /// Forgets the oldest states, up to the first that a replay needs.
-    pub fn trim(&mut self, is_needed: impl Fn(&str) -> bool) {
+    pub(crate) fn trim(&mut self, is_needed: impl Fn(&str) -> bool) {
         while self.znodes.len() > ZNODES_MAX.get()
             && let Some((oldest, _)) = self.znodes.peek_lru()
             && (self.znodes.len() > remote_changes::ZNODES_MAX || !is_needed(oldest))
@@ -74,31 +74,31 @@ impl Described {
     }
 
     /// Returns whether the latest event is known to be the last of its transaction.
-    pub fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         self.is_whole
     }
 
     /// Returns whether the latest watch event has ended a rename; `None` if the server did not say.
-    pub fn is_rename(&self) -> Option<bool> {
+    pub(crate) fn is_rename(&self) -> Option<bool> {
         self.is_rename
     }
 
     /// Returns whether the latest event was one of a filtered watch.
-    pub fn is_filtered(&self) -> bool {
+    pub(crate) fn is_filtered(&self) -> bool {
         self.is_filtered
     }
 
-    pub fn forget(&mut self, znode: &str) {
+    pub(crate) fn forget(&mut self, znode: &str) {
         self.znodes.pop(znode);
     }
 
     /// Records that events may be missing.
-    pub fn interrupt(&mut self) {
+    pub(crate) fn interrupt(&mut self) {
         self.znodes.clear();
     }
 
     /// Returns the state of a znode, unless a part of a transaction is still to come.
-    pub fn get(&self, znode: &str) -> Option<&Description> {
+    pub(crate) fn get(&self, znode: &str) -> Option<&Description> {
         if !self.is_whole {
             return None;
         }

@@ -46,19 +46,19 @@ pub struct ZnodeChange {
 
 impl ZnodeChange {
     /// Returns whether the change creates or deletes a znode.
-    pub fn is_of_names(&self) -> bool {
+    pub(crate) fn is_of_names(&self) -> bool {
         self.kind != ZnodeChangeKind::Changed
     }
 }
 
 /// A change that was classified as local or remote.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Decided {
-    pub change: ZnodeChange,
+pub(crate) struct Decided {
+    pub(crate) change: ZnodeChange,
     /// Whether the change was made through this mount.
-    pub is_own: bool,
+    pub(crate) is_own: bool,
     /// Whether the watch event matched a pending local write when it arrived, and so was held back.
-    pub was_uncertain: bool,
+    pub(crate) was_uncertain: bool,
 }
 
 /// A change that one of our writes will cause if it succeeds.
@@ -127,7 +127,7 @@ impl EchoFilter {
     }
 
     /// Records a request. Call it before its reply can be delivered.
-    pub fn submitted(&mut self, request_id: u64, request: &Request<'_>) {
+    pub(crate) fn submitted(&mut self, request_id: u64, request: &Request<'_>) {
         let mut effects = Vec::new();
         add_effects(request, &mut effects);
         if !effects.is_empty() {
@@ -137,7 +137,7 @@ impl EchoFilter {
 
     /// Processes a watch event, and appends to `decided` the changes now known to be local or
     /// remote.
-    pub fn event(&mut self, change: ZnodeChange, decided: &mut Vec<Decided>) {
+    pub(crate) fn event(&mut self, change: ZnodeChange, decided: &mut Vec<Decided>) {
         if let Some(zxid) = change.zxid {
             self.pass(zxid, decided);
         }
@@ -151,7 +151,12 @@ impl EchoFilter {
     }
 
     /// Processes a reply. `zxid` is the transaction of a successful write.
-    pub fn answered(&mut self, request_id: u64, zxid: Option<Zxid>, decided: &mut Vec<Decided>) {
+    pub(crate) fn answered(
+        &mut self,
+        request_id: u64,
+        zxid: Option<Zxid>,
+        decided: &mut Vec<Decided>,
+    ) {
         let index = self.writes.iter().position(|write| write.request_id == request_id);
         let Some(write) = index.and_then(|index| self.writes.remove(index)) else {
             if let Some(zxid) = zxid {
@@ -192,18 +197,18 @@ impl EchoFilter {
     }
 
     /// Returns whether a pending write may have caused a change.
-    pub fn may_be_own(&self, change: &ZnodeChange) -> bool {
+    pub(crate) fn may_be_own(&self, change: &ZnodeChange) -> bool {
         let mut effects = self.writes.iter().flat_map(|write| &write.effects);
         effects.any(|effect| effect.causes(change))
     }
 
     /// Returns whether any watch event is held back until a local write has its reply.
-    pub fn holds_events(&self) -> bool {
+    pub(crate) fn holds_events(&self) -> bool {
         !self.held.is_empty()
     }
 
     /// Returns whether a watch event about a znode is held back until a local write has its reply.
-    pub fn is_undecided(&self, znode: &str) -> bool {
+    pub(crate) fn is_undecided(&self, znode: &str) -> bool {
         self.held.iter().any(|held| held.change.path == znode)
     }
 

@@ -43,28 +43,28 @@ pub struct PendingChange {
     /// The last creation or deletion.
     pub last: Option<ZnodeChangeKind>,
     /// Whether the data was set, after the last creation or deletion if there was one.
-    pub is_changed: bool,
+    pub(crate) is_changed: bool,
     /// The last zxid, if the server sends it.
-    pub zxid: Option<Zxid>,
+    pub(crate) zxid: Option<Zxid>,
     /// The type of a znode that was created locally with a suffix, and still needs `IN_CREATE` for
     /// its real name.
-    pub suffixed: Option<Shape>,
+    pub(crate) suffixed: Option<Shape>,
     /// If a comparison has found the change, the zxid after which events were lost. The replay then
     /// goes by the difference from the announced state.
     pub compared: Option<Zxid>,
     /// The changes up to this zxid were announced or are queued separately.
-    pub after: Zxid,
+    pub(crate) after: Zxid,
     /// The number of failed attempts to replay the change.
-    pub attempts: u32,
+    pub(crate) attempts: u32,
     /// Whether the change is only a local commit, for which the kernel sends `IN_CLOSE_WRITE`
     /// itself.
-    pub omits_close: bool,
+    pub(crate) omits_close: bool,
 }
 
 impl PendingChange {
     /// Returns whether this may be a local change made under another name, such as `f@eph`. It
     /// counts as announced, but `f` still needs its inotify event.
-    pub fn is_local(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         self.suffixed.is_some() || self.is_changed && self.last.is_none()
     }
 
@@ -109,17 +109,17 @@ pub struct ReplayBatch {
 
 /// A summary of a znode's changes that are queued after the one being replayed.
 #[derive(Clone, Debug, Default)]
-pub struct LaterChanges {
+pub(crate) struct LaterChanges {
     /// Whether the znode's data is set later, before any deletion.
-    pub is_set: bool,
-    pub is_deleted: bool,
+    pub(crate) is_set: bool,
+    pub(crate) is_deleted: bool,
     /// The target, if the znode's next deletion is part of a rename.
-    pub renamed_to: Option<Arc<str>>,
-    pub is_recreated: bool,
+    pub(crate) renamed_to: Option<Arc<str>>,
+    pub(crate) is_recreated: bool,
     /// Whether a local creation with a suffix is queued later.
-    pub is_suffixed: bool,
+    pub(crate) is_suffixed: bool,
     /// The mzxid of the value that the replay of an earlier change has already reported.
-    pub replayed: Option<Zxid>,
+    pub(crate) replayed: Option<Zxid>,
 }
 
 /// How a change is replayed.
@@ -134,7 +134,7 @@ pub enum Replay {
 /// What a local program has done with a path. The kernel sends that inotify event at once, so it
 /// *overtakes* the queued remote changes of the path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LocalChange {
+pub(crate) enum LocalChange {
     Created,
     /// A file was renamed onto the path.
     #[default]
@@ -191,7 +191,7 @@ fn directory_of(znode: &str) -> &str {
 impl RemoteChanges {
     /// Records a change of a znode after the transaction `after`. Returns false if there is no
     /// space.
-    pub fn queue_event(
+    pub(crate) fn queue_event(
         &mut self,
         znode: &str,
         kind: ZnodeChangeKind,
@@ -206,23 +206,23 @@ impl RemoteChanges {
     }
 
     /// Queues an inotify event for a local write. Returns false if the queue is full.
-    pub fn queue_own_value(&mut self, znode: &str, zxid: Zxid, omits_close: bool) -> bool {
+    pub(crate) fn queue_own_value(&mut self, znode: &str, zxid: Zxid, omits_close: bool) -> bool {
         let set = PendingChange { is_changed: true, omits_close, ..PendingChange::default() };
         self.put(znode, PendingChange { zxid: Some(zxid), after: Zxid(zxid.0 - 1), ..set })
     }
 
     /// Records that a znode's file type may have changed.
-    pub fn queue_type_change(&mut self, znode: &str, after: Zxid) -> bool {
+    pub(crate) fn queue_type_change(&mut self, znode: &str, after: Zxid) -> bool {
         self.put(znode, PendingChange { after, ..PendingChange::default() })
     }
 
     /// Queues `IN_CREATE` for the real name of a znode that was created locally with a suffix.
-    pub fn queue_suffixed(&mut self, znode: &str, shape: Shape, after: Zxid) -> bool {
+    pub(crate) fn queue_suffixed(&mut self, znode: &str, shape: Shape, after: Zxid) -> bool {
         self.put(znode, PendingChange { suffixed: Some(shape), after, ..PendingChange::default() })
     }
 
     /// Records a difference found by a comparison. Everything up to `reported_up_to` was reported.
-    pub fn queue_difference(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
+    pub(crate) fn queue_difference(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
         let compared = Some(reported_up_to);
         self.put(
             znode,
@@ -230,17 +230,17 @@ impl RemoteChanges {
         )
     }
 
-    pub fn next_number(&self) -> ChangeNo {
+    pub(crate) fn next_number(&self) -> ChangeNo {
         self.next_number
     }
 
     /// Returns whether the queue is short enough to keep creations and deletions unmerged.
-    pub fn is_exact(&self) -> bool {
+    pub(crate) fn is_exact(&self) -> bool {
         self.changes.len() < self.limits.exact
     }
 
     /// Records the deletion that completes a rename. Returns false if there is no space.
-    pub fn queue_rename(&mut self, rename: &Rename, after: Zxid) -> bool {
+    pub(crate) fn queue_rename(&mut self, rename: &Rename, after: Zxid) -> bool {
         let Limits { all, exact } = self.limits;
         let has_room = self.changes.len() < all && self.renames.len() < exact;
         if has_room {
@@ -254,13 +254,13 @@ impl RemoteChanges {
 
     /// Holds back the renames that are queued from now on. Pass the result to
     /// [`RemoteChanges::end_arrival`] to release them.
-    pub fn begin_arrival(&mut self) -> ChangeNo {
+    pub(crate) fn begin_arrival(&mut self) -> ChangeNo {
         self.arrivals.push(self.next_number);
         self.next_number
     }
 
     /// Stops holding back renames for a local call. Returns whether the replayer must be woken.
-    pub fn end_arrival(&mut self, begun: ChangeNo) -> bool {
+    pub(crate) fn end_arrival(&mut self, begun: ChangeNo) -> bool {
         if let Some(index) = self.arrivals.iter().position(|other| *other == begun) {
             self.arrivals.swap_remove(index);
         }
@@ -268,12 +268,12 @@ impl RemoteChanges {
     }
 
     /// Returns the renames to replay, oldest first.
-    pub fn renames(&self) -> impl DoubleEndedIterator<Item = &Rename> {
+    pub(crate) fn renames(&self) -> impl DoubleEndedIterator<Item = &Rename> {
         self.renames.values()
     }
 
     /// Returns the zxid of each queued deletion of a znode; `None` where the server has sent none.
-    pub fn deletions(&self, znode: &str) -> impl Iterator<Item = Option<Zxid>> {
+    pub(crate) fn deletions(&self, znode: &str) -> impl Iterator<Item = Option<Zxid>> {
         let numbers = self.znodes.get(znode).into_iter().flat_map(|history| &history.numbers);
         let changes = numbers.map(|number| self.change(*number));
         let deletes = |change: &&PendingChange| {
@@ -283,7 +283,7 @@ impl RemoteChanges {
     }
 
     /// Records that a transaction only looked like a rename.
-    pub fn cancel_rename(&mut self, zxid: Option<Zxid>) {
+    pub(crate) fn cancel_rename(&mut self, zxid: Option<Zxid>) {
         if let Some(last) = self.renames.last_entry()
             && Some(last.get().zxid) == zxid
         {
@@ -294,7 +294,7 @@ impl RemoteChanges {
 
     /// Records that a local change of a path supersedes its queued changes up to `zxid`, or all of
     /// them if that is `None`.
-    pub fn overtake(&mut self, znode: &str, local: LocalChange, zxid: Option<Zxid>) {
+    pub(crate) fn overtake(&mut self, znode: &str, local: LocalChange, zxid: Option<Zxid>) {
         let is_later = |number: &ChangeNo| {
             let (_, change) = &self.changes[number];
             zxid.is_some_and(|zxid| change.after >= zxid || change.zxid > Some(zxid))
@@ -310,22 +310,22 @@ impl RemoteChanges {
     }
 
     /// Keeps the next changes of a znode apart from the queued ones.
-    pub fn stop_merging(&mut self, znode: &str) {
+    pub(crate) fn stop_merging(&mut self, znode: &str) {
         if let Some(history) = self.znodes.get_mut(znode) {
             history.merges_from = self.next_number;
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.changes.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }
 
     /// Returns the last local change of a name if it is newer than the next change to replay.
-    pub fn overtaken_by(&self, znode: &str) -> Option<LocalChange> {
+    pub(crate) fn overtaken_by(&self, znode: &str) -> Option<LocalChange> {
         if let Some(history) = self.znodes.get(znode)
             && history.numbers[0] < history.overtaken_below
         {
@@ -394,7 +394,7 @@ impl RemoteChanges {
 
     /// Returns the next changes, at most `length_max` of one directory, which is then locked until
     /// they are done.
-    pub fn take(&mut self, length_max: usize) -> Option<ReplayBatch> {
+    pub(crate) fn take(&mut self, length_max: usize) -> Option<ReplayBatch> {
         // Round robin: a directory whose first change must wait goes to the back.
         for _ in 0..self.ready.len() {
             let directory = self.ready.pop_front()?;
@@ -448,7 +448,7 @@ impl RemoteChanges {
     /// Returns whether a change is replayed alone or with a rename. The result is final once a
     /// reply has arrived after its watch event, since all events of a transaction precede the next
     /// reply.
-    pub fn role(&self, number: ChangeNo) -> Replay {
+    pub(crate) fn role(&self, number: ChangeNo) -> Replay {
         let zxid = self.changes.get(&number).and_then(|(_, remote)| remote.zxid);
         match self.renames.range(number..).next() {
             Some((last, rename)) if *last == number => Replay::Rename(rename.clone()),
@@ -460,7 +460,7 @@ impl RemoteChanges {
     }
 
     /// Returns what happens to a znode after the change with this number.
-    pub fn later_changes(&self, znode: &str, number: ChangeNo) -> LaterChanges {
+    pub(crate) fn later_changes(&self, znode: &str, number: ChangeNo) -> LaterChanges {
         let Some(history) = self.znodes.get(znode) else { return LaterChanges::default() };
         let mut later = LaterChanges { replayed: history.replayed, ..LaterChanges::default() };
         for next in history.numbers.iter().filter(|next| **next > number) {
@@ -490,7 +490,7 @@ impl RemoteChanges {
     }
 
     /// Counts a failed attempt to replay a change.
-    pub fn count_attempt(&mut self, number: ChangeNo) {
+    pub(crate) fn count_attempt(&mut self, number: ChangeNo) {
         if let Some((_, remote)) = self.changes.get_mut(&number) {
             remote.attempts += 1;
         }
@@ -523,7 +523,7 @@ impl RemoteChanges {
     }
 
     /// Returns whether a znode has changes to replay.
-    pub fn is_pending(&self, znode: &str) -> bool {
+    pub(crate) fn is_pending(&self, znode: &str) -> bool {
         self.znodes.contains_key(znode) || self.is_renamed(znode)
     }
 
@@ -534,18 +534,18 @@ impl RemoteChanges {
     }
 
     /// Returns whether a znode is within the source or the target of a rename to replay.
-    pub fn is_renamed(&self, znode: &str) -> bool {
+    pub(crate) fn is_renamed(&self, znode: &str) -> bool {
         let mut ends = self.renames.values().flat_map(|rename| [&rename.from, &rename.to]);
         ends.any(|end| path::is_within(znode, end))
     }
 
     /// Returns the directories that have changes to replay.
-    pub fn directories(&self) -> impl Iterator<Item = &Arc<str>> {
+    pub(crate) fn directories(&self) -> impl Iterator<Item = &Arc<str>> {
         self.directories.keys()
     }
 
     /// Returns the name of each change to replay in a directory.
-    pub fn names_in(&self, directory: &str) -> impl Iterator<Item = &str> {
+    pub(crate) fn names_in(&self, directory: &str) -> impl Iterator<Item = &str> {
         let numbers = self.directories.get(directory).into_iter().flat_map(|queue| &queue.numbers);
         numbers.map(|number| {
             let (znode, _) = &self.changes[number];
@@ -554,7 +554,7 @@ impl RemoteChanges {
     }
 
     /// Returns the znodes within a path that have changes to replay.
-    pub fn within(&self, path: &str) -> Vec<Arc<str>> {
+    pub(crate) fn within(&self, path: &str) -> Vec<Arc<str>> {
         let znodes = self.changes.values().map(|(znode, _)| znode);
         znodes.filter(|znode| path::is_within(znode, path)).cloned().collect()
     }

@@ -24,7 +24,7 @@ pub struct Rename {
     /// Whether the target is the same znode as before, with the source's data.
     pub keeps_target: bool,
     /// The sequence number of the rename's first change in the replay queue, if it is queued.
-    pub first: ChangeNo,
+    pub(crate) first: ChangeNo,
 }
 
 impl Rename {
@@ -49,7 +49,7 @@ pub enum Detected {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// No event so far, except perhaps the deletion of a target that is being replaced.
     #[default]
     Start,
@@ -91,7 +91,7 @@ impl Names {
 
 impl RenameDetector {
     /// Returns the number of the change with which the latest rename has deleted its target.
-    pub fn deletion_of_target(&self) -> Option<ChangeNo> {
+    pub(crate) fn deletion_of_target(&self) -> Option<ChangeNo> {
         self.deletion
     }
 

@@ -37,7 +37,7 @@ impl Changes {
     }
 
     /// Returns whether there are no changes.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.keep.is_none() && self.length_min == 0 && !self.has_data()
     }
 
@@ -47,7 +47,7 @@ impl Changes {
     }
 
     /// Returns whether bytes were appended, whose offset depends on the value.
-    pub fn has_appended(&self) -> bool {
+    pub(crate) fn has_appended(&self) -> bool {
         !self.appended.is_empty()
     }
 
@@ -62,7 +62,7 @@ impl Changes {
     }
 
     /// Writes bytes at an offset. Must not be called after [`Changes::append`].
-    pub fn write(&mut self, offset: usize, bytes: &[u8]) {
+    pub(crate) fn write(&mut self, offset: usize, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
         }
@@ -107,26 +107,26 @@ impl Changes {
     }
 
     /// Appends bytes to the end of the value.
-    pub fn append(&mut self, bytes: &[u8]) {
+    pub(crate) fn append(&mut self, bytes: &[u8]) {
         self.appended.extend_from_slice(bytes);
     }
 
-    pub fn appended(&self) -> &[u8] {
+    pub(crate) fn appended(&self) -> &[u8] {
         &self.appended
     }
 
     /// Removes and returns the last appended bytes.
-    pub fn split_off_appended(&mut self, length: usize) -> Vec<u8> {
+    pub(crate) fn split_off_appended(&mut self, length: usize) -> Vec<u8> {
         self.appended.split_off(self.appended.len().saturating_sub(length))
     }
 
     /// Removes the first appended bytes.
-    pub fn skip_appended(&mut self, length: usize) {
+    pub(crate) fn skip_appended(&mut self, length: usize) {
         self.appended.drain(..length.min(self.appended.len()));
     }
 
     /// Sets the length. Must not be called after [`Changes::append`].
-    pub fn truncate(&mut self, length: usize) {
+    pub(crate) fn truncate(&mut self, length: usize) {
         self.keep = Some(self.keep.map_or(length, |keep| keep.min(length)));
         self.length_min = length;
         self.extents.retain_mut(|extent| {
@@ -136,7 +136,7 @@ impl Changes {
     }
 
     /// Applies `later` on top of the recorded changes.
-    pub fn extend(&mut self, later: &Changes) {
+    pub(crate) fn extend(&mut self, later: &Changes) {
         if let Some(keep) = later.keep {
             self.truncate(keep);
             self.truncate(later.length_min);
@@ -148,17 +148,17 @@ impl Changes {
     }
 
     /// Returns whether the changes include a write at offset 0.
-    pub fn writes_start(&self) -> bool {
+    pub(crate) fn writes_start(&self) -> bool {
         self.extents.first().is_some_and(|extent| extent.start == 0)
     }
 
     /// Returns whether a truncation makes a value of this length longer and keeps all of it.
-    pub fn pads(&self, value_length: usize) -> bool {
+    pub(crate) fn pads(&self, value_length: usize) -> bool {
         self.keep.is_some_and(|keep| keep > value_length)
     }
 
     /// Makes the changes replace the value instead of modifying it.
-    pub fn replace_value(&mut self) {
+    pub(crate) fn replace_value(&mut self) {
         self.keep = Some(0);
     }
 
@@ -185,7 +185,7 @@ impl Changes {
 
     /// Returns the new value without copying if it is contiguous and does not depend on the old
     /// one.
-    pub fn take_whole(&mut self) -> Option<Vec<u8>> {
+    pub(crate) fn take_whole(&mut self) -> Option<Vec<u8>> {
         let [extent] = self.extents.as_mut_slice() else { return None };
         let whole = self.keep == Some(0)
             && extent.start == 0

@@ -92,7 +92,7 @@ pub enum Commit {
 
 impl Commit {
     /// Returns the resulting content of a deleted file. `current` is its content, if known.
-    pub fn apply(self, current: Option<Bytes>) -> Bytes {
+    pub(crate) fn apply(self, current: Option<Bytes>) -> Bytes {
         let (changes, base) = match self {
             Commit::Replace(data) => return data,
             Commit::Modify { changes, base } => (changes, base),
@@ -571,7 +571,7 @@ impl OpenFile {
     }
 
     /// Returns whether appending is the only pending change.
-    pub fn is_appending(&self) -> bool {
+    pub(crate) fn is_appending(&self) -> bool {
         self.changes.is_append()
     }
 
@@ -595,7 +595,7 @@ impl OpenFile {
     /// temporary file, which programs pass to commands without closing it. It also applies to a
     /// file that was extended and may be mapped: a reader of the shorter, committed value would
     /// shrink `i_size`, which unmaps the end.
-    pub fn is_shared_early(&self) -> bool {
+    pub(crate) fn is_shared_early(&self) -> bool {
         let length = self.value.as_ref().map_or(0, |value| value.data.len());
         self.origin == Origin::Temporary || (self.mode.read && self.changes.pads(length))
     }
@@ -643,7 +643,7 @@ impl OpenFile {
     }
 
     /// Returns whether the znode was deleted.
-    pub fn is_detached(&self) -> bool {
+    pub(crate) fn is_detached(&self) -> bool {
         self.detached
     }
 

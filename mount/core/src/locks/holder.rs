@@ -66,7 +66,7 @@ impl Holder {
     /// Turns the holder of an open file into a [`Holder::Orphan`], for a restarted mount. That
     /// mount does not have the file handles of the earlier process, and will get no `RELEASE` for
     /// them.
-    pub fn after_restart(self) -> Holder {
+    pub(crate) fn after_restart(self) -> Holder {
         match self {
             Holder::File(file) => Holder::Orphan(file, None),
             Holder::Owner(file, process) => Holder::Orphan(file, Some(process)),

@@ -53,7 +53,7 @@ impl Interim {
     }
 
     /// Returns whether every change of the data after `zxid` was one of the marked interim commits.
-    pub fn covers_all_after(self, zxid: Zxid, stat: &Stat) -> bool {
+    pub(crate) fn covers_all_after(self, zxid: Zxid, stat: &Stat) -> bool {
         self.covers(stat) && self.after <= zxid.max(stat.czxid)
     }
 

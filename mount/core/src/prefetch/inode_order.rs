@@ -20,7 +20,7 @@ const SKIPPED_MAX: usize = 16;
 
 /// The names in a directory, sorted by inode number.
 pub struct InodeOrder {
-    pub directory: Arc<str>,
+    pub(crate) directory: Arc<str>,
     names: Vec<Arc<str>>,
     indexes: HashMap<Arc<str>, usize>,
 }
@@ -47,7 +47,7 @@ impl InodeOrder {
 
 /// How a walk has moved through an [`InodeOrder`].
 pub(super) struct Progress {
-    pub order: Arc<InodeOrder>,
+    pub(crate) order: Arc<InodeOrder>,
     /// The index after that of the last entry.
     next: usize,
     /// The short steps forward since the last step back.

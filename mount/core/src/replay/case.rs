@@ -26,10 +26,10 @@ pub struct Reading {
 pub struct Case<'a> {
     pub znode: &'a str,
     pub remote: PendingChange,
-    pub later: LaterChanges,
+    pub(crate) later: LaterChanges,
     pub now: Option<&'a Znode>,
     /// `now` is at least as new as this zxid.
-    pub as_of: Zxid,
+    pub(crate) as_of: Zxid,
     /// The type of a znode that was renamed before it could be read, taken from the rename's
     /// target.
     pub former_shape: Option<Shape>,
@@ -102,7 +102,7 @@ impl<'a> Case<'a> {
 
     /// Returns a zxid such that every znode created at the path before it is gone. It is zero if
     /// later queued changes delete or recreate the znode, since their replays remove the inodes.
-    pub fn gone_before(&self) -> Zxid {
+    pub(crate) fn gone_before(&self) -> Zxid {
         match self.now {
             _ if self.is_past() => Zxid::ZERO,
             Some(now) => now.stat.czxid,

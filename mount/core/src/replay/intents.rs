@@ -54,15 +54,15 @@ pub enum Intent {
 /// The file or directory whose dentry the helper is about to remove.
 #[derive(Clone, Debug)]
 pub struct Vanishing {
-    pub shape: Shape,
+    pub(crate) shape: Shape,
     /// The inode, once it is known.
-    pub inode: Option<InodeNo>,
-    pub path: Box<str>,
+    pub(crate) inode: Option<InodeNo>,
+    pub(crate) path: Box<str>,
     /// Whether the znode still exists, for example with another file type.
-    pub znode_remains: bool,
+    pub(crate) znode_remains: bool,
     /// Every znode that was created at the path before this zxid is gone. A late reply to a
     /// program's lookup may add an inode for such a znode while the command runs.
-    pub gone_before: Zxid,
+    pub(crate) gone_before: Zxid,
 }
 
 impl Intent {
@@ -105,7 +105,7 @@ pub struct ReplayStep {
 impl ReplayStep {
     /// Returns whether the step removes a znode's own name, and not `@data`, `NAME@dir` or an
     /// alias.
-    pub fn removes_name(&self) -> bool {
+    pub(crate) fn removes_name(&self) -> bool {
         matches!(self.command.action, ReplayAction::Unlink | ReplayAction::RemoveDirectory)
             && self.intent.znode().is_some()
     }

@@ -420,7 +420,7 @@ fn modify_unnamed(file: &Inode) -> ReplayStep {
 }
 
 /// Returns the inode of a directory if it counts as accessed and the helper can reach it by path.
-pub fn revealed(view: &KernelView, directory: &str) -> Option<InodeNo> {
+pub(crate) fn revealed(view: &KernelView, directory: &str) -> Option<InodeNo> {
     let is_shown =
         |inode: &&Inode| inode.is_accessed && view.inodes().shown_path(inode.number).is_some();
     view.former_directories(directory).into_iter().find(is_shown).map(|inode| inode.number)
@@ -450,7 +450,7 @@ pub fn look_up(view: &mut KernelView, path: &str, znode: Znode) -> Option<(Inode
 }
 
 /// Returns the steps that report a new value to the watchers of a file's aliases.
-pub fn modify_aliases(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
+pub(crate) fn modify_aliases(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
     let is_set = case.remote.is_changed || case.remote.compared.is_some();
     // With a long queue, a rename that deletes its target is replayed as separate deletions and
     // creations.

@@ -44,7 +44,7 @@ impl Relays {
 
 impl KernelView {
     /// Returns the aliases of the znode at a path that programs may watch.
-    pub fn aliases(&self, znode: &str) -> impl Iterator<Item = &Inode> {
+    pub(crate) fn aliases(&self, znode: &str) -> impl Iterator<Item = &Inode> {
         let is_alias = |inode: &&Inode| {
             if self.inodes.is_named(inode) {
                 has_suffix(&inode.name)
@@ -73,7 +73,7 @@ impl KernelView {
     /// Ends the inotify watches of a znode's retired inodes, except for the two oldest and the two
     /// newest. A program that adds its watch again after each event would otherwise pin one more
     /// inode with each rename.
-    pub fn limit_retired(&mut self, znode: &str) {
+    pub(crate) fn limit_retired(&mut self, znode: &str) {
         const KEPT_AT_EACH_END: usize = 2;
         let numbers = self.aliases(znode).map(|inode| inode.number);
         let all: Vec<_> = numbers.filter(|number| self.inodes.is_retired(*number)).collect();

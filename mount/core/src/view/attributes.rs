@@ -131,7 +131,7 @@ impl KernelView {
     }
 
     /// Returns whether the caller must raise `IN_ATTRIB` for a znode.
-    pub fn take_unannounced(&mut self, znode: &str) -> bool {
+    pub(crate) fn take_unannounced(&mut self, znode: &str) -> bool {
         self.attributes.unannounced.remove(znode)
     }
 
@@ -233,7 +233,7 @@ impl KernelView {
 
     /// Returns whether an ACL has made an announced znode unreadable. Only
     /// [a listing](Self::queue_hidden_deletions) can tell that it is gone.
-    pub fn has_become_unreadable(&self, znode: &str) -> bool {
+    pub(crate) fn has_become_unreadable(&self, znode: &str) -> bool {
         let names = path::parent(znode).and_then(|parent| self.attributes.unreadable.get(parent));
         names.and_then(|names| names.get(path::name(znode))).is_some_and(|entry| entry.was_readable)
     }

@@ -21,7 +21,7 @@ pub enum ViewEffect {
 }
 
 #[derive(Default)]
-pub struct Effects {
+pub(crate) struct Effects {
     immediate: Vec<ViewEffect>,
     /// Dentries that tasks will expire, since that waits for the requests in their directory.
     pub(super) expiring: Expiring,

@@ -68,7 +68,7 @@ pub struct Caches<'a> {
 }
 
 impl KernelView {
-    pub fn caches(&mut self) -> Caches<'_> {
+    pub(crate) fn caches(&mut self) -> Caches<'_> {
         let slice = self.budget().slice();
         let KernelView { inodes, replies, described, outdated, effects, .. } = self;
         Caches { inodes, replies, described, outdated, effects, slice }
@@ -197,7 +197,7 @@ impl Caches<'_> {
     }
 
     /// Expires the dentries of all accessed directories, which a lost connection leaves valid.
-    pub fn expire_directories(&mut self) {
+    pub(crate) fn expire_directories(&mut self) {
         let held =
             self.inodes.iter().filter(|inode| inode.is_accessed_directory() && !inode.is_root());
         let mut names: Vec<_> = held.map(|inode| (inode.parent, inode.name.to_string())).collect();
@@ -208,7 +208,7 @@ impl Caches<'_> {
 
     /// Invalidates the attributes of a znode after a change that no event reports, and replies to
     /// earlier requests.
-    pub fn forget_attributes(&mut self, znode: &str) {
+    pub(crate) fn forget_attributes(&mut self, znode: &str) {
         self.replies.journal.written(znode);
         self.described.forget(znode);
         for inode in self.inodes.at_path(znode) {
@@ -244,7 +244,7 @@ impl Caches<'_> {
     }
 
     /// Continues [`Self::invalidate_all`]. Returns false at its end.
-    pub fn invalidate_more(&mut self) -> bool {
+    pub(crate) fn invalidate_more(&mut self) -> bool {
         let rest = self.outdated.inodes.len().saturating_sub(self.slice);
         let inodes = self.outdated.inodes.split_off(rest);
         self.invalidate_inodes(&inodes);

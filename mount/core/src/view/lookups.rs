@@ -43,7 +43,7 @@ impl KernelView {
     }
 
     /// Like [`add_lookup`](Self::add_lookup), for the replay helper.
-    pub fn add_replayed_lookup(
+    pub(crate) fn add_replayed_lookup(
         &mut self,
         dentry: Dentry,
         shape: Shape,
@@ -66,7 +66,7 @@ impl KernelView {
     }
 
     /// Counts another lookup of an inode, which may have lost its dentry.
-    pub fn look_up_again(&mut self, number: InodeNo) -> Option<Inode> {
+    pub(crate) fn look_up_again(&mut self, number: InodeNo) -> Option<Inode> {
         self.inodes.look_up_again(number).cloned()
     }
 

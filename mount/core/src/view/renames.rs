@@ -45,12 +45,12 @@ pub const LATE_REQUEST: Duration = Duration::from_secs(1);
 
 #[derive(Default, Clone, Serialize, Deserialize)]
 pub(super) struct Renames {
-    pub detector: RenameDetector,
+    pub(crate) detector: RenameDetector,
     /// The last transaction that has deleted a directory, a symbolic link or an ephemeral znode.
-    pub special_deletion: Option<Zxid>,
+    pub(crate) special_deletion: Option<Zxid>,
     stages: Stages,
-    pub old_dentries: OldDentries,
-    pub proofs: Proofs,
+    pub(crate) old_dentries: OldDentries,
+    pub(crate) proofs: Proofs,
 }
 
 impl KernelView {
@@ -90,7 +90,7 @@ impl KernelView {
 
     /// Moves the inodes at and below the source of a rename. The replay calls this again for the
     /// inodes that late replies have added.
-    pub fn move_inodes(&mut self, rename: &Rename) {
+    pub(crate) fn move_inodes(&mut self, rename: &Rename) {
         let held = self.inodes.within(&rename.from).into_iter();
         let held = held.filter_map(|number| self.inodes.get(number));
         let mut moved: Vec<_> =
@@ -189,7 +189,7 @@ impl KernelView {
 
     /// Records that the helper has renamed the source inode to `to`. `None` means a directory that
     /// the kernel does not hold.
-    pub fn arrive(&mut self, rename: &Rename, to: Option<Dentry>) {
+    pub(crate) fn arrive(&mut self, rename: &Rename, to: Option<Dentry>) {
         let Some(inode) = self.rename_source(rename).filter(|inode| inode.is_live()).cloned()
         else {
             return;

@@ -137,7 +137,7 @@ impl KernelView {
     }
 
     /// Returns whether a program may be about to watch a directory that it has listed.
-    pub fn is_being_entered(&self, directory: &str) -> bool {
+    pub(crate) fn is_being_entered(&self, directory: &str) -> bool {
         self.announced().is_being_entered(directory, self.replies.now)
     }
 }

@@ -11,7 +11,7 @@ use crate::kernel::InodeNo;
 impl KernelView {
     /// Returns whether servers report changes of a znode and its children, which requires read
     /// permission.
-    pub fn is_reported(&self, inode: &Inode) -> bool {
+    pub(crate) fn is_reported(&self, inode: &Inode) -> bool {
         let rights = self.options.identities.rights(&inode.znode.acl);
         inode.number == ROOT || rights.owner.0 & Permissions::READ.0 != 0
     }
@@ -36,7 +36,7 @@ impl KernelView {
     }
 
     /// Returns whether the kernel may cache an inode's attributes.
-    pub fn may_keep_attributes(&self, asked: Moment, number: InodeNo) -> bool {
+    pub(crate) fn may_keep_attributes(&self, asked: Moment, number: InodeNo) -> bool {
         self.inodes.get(number).is_some_and(Inode::is_live)
             && self.is_current(asked, number)
             && !self.has_old_name(number)

@@ -50,7 +50,7 @@ pub(super) fn last_zxid(stat: &Stat) -> Zxid {
 }
 
 impl Inode {
-    pub fn knowledge(&self) -> Knowledge {
+    pub(crate) fn knowledge(&self) -> Knowledge {
         Knowledge::of(&self.znode.stat)
     }
 
@@ -65,7 +65,7 @@ impl Inode {
     }
 
     /// Returns whether watch events show that the inode's znode was deleted before `zxid`.
-    pub fn was_deleted_before(&self, zxid: Zxid) -> bool {
+    pub(crate) fn was_deleted_before(&self, zxid: Zxid) -> bool {
         self.lifecycle
             .deleted_at()
             .is_some_and(|deleted| self.existed_at() < deleted && deleted < zxid)
@@ -184,7 +184,7 @@ impl InodeTable {
     }
 
     /// Returns the inode that had a name before the renames that are still to be replayed.
-    pub fn find_former(&self, Dentry { parent, name }: Dentry) -> Option<&Inode> {
+    pub(crate) fn find_former(&self, Dentry { parent, name }: Dentry) -> Option<&Inode> {
         if self.former.is_empty() {
             return None;
         }
@@ -204,7 +204,7 @@ impl InodeTable {
     }
 
     /// Returns whether an inode's dentry still points to it.
-    pub fn is_named(&self, inode: &Inode) -> bool {
+    pub(crate) fn is_named(&self, inode: &Inode) -> bool {
         self.find(inode.parent, &inode.name).is_some_and(|found| found.number == inode.number)
     }
 }

@@ -102,7 +102,7 @@ impl InodeTable {
     }
 
     /// Returns the remembered numbers, oldest first.
-    pub fn save_numbers(&self) -> Vec<(InodeNo, InodeNo)> {
+    pub(crate) fn save_numbers(&self) -> Vec<(InodeNo, InodeNo)> {
         self.remembered.0.iter().rev().map(|(shared, number)| (*shared, *number)).collect()
     }
 

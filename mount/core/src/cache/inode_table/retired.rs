@@ -41,14 +41,14 @@ impl Inode {
     }
 
     /// Returns whether a remote rename at or after `zxid` has replaced the inode's file.
-    pub fn is_replaced_since(&self, zxid: Zxid) -> bool {
+    pub(crate) fn is_replaced_since(&self, zxid: Zxid) -> bool {
         self.lifecycle.replaced_at() >= Some(zxid)
     }
 
     /// Returns whether a remote rename onto the path retires the inode: the znode was recreated, or
     /// the old file is open. If the rename is only inferred and has kept the znode, an inode with a
     /// write-only file handle is not retired.
-    pub fn is_retired_by(&self, replacement: Replacement) -> bool {
+    pub(crate) fn is_retired_by(&self, replacement: Replacement) -> bool {
         let OpenCounts { all, write_only, newest, .. } = self.open_counts;
         !replacement.keeps_znode
             || all > 0 && newest < replacement.zxid && (replacement.is_proven || write_only == 0)
@@ -126,7 +126,7 @@ impl InodeTable {
     }
 
     /// Returns the live and the retired inodes at a path, whose inotify watches are still active.
-    pub fn linked_at(&self, path: &str) -> impl Iterator<Item = &Inode> {
+    pub(crate) fn linked_at(&self, path: &str) -> impl Iterator<Item = &Inode> {
         let inodes =
             self.paths.get(path).into_iter().flatten().filter_map(|number| self.get(*number));
         inodes.filter(|inode| inode.is_live() || self.is_retired(inode.number))
@@ -140,7 +140,7 @@ impl InodeTable {
     }
 
     /// Returns the retired inodes at and below a path that keep an old file.
-    pub fn retired_within(&self, path: &str) -> impl Iterator<Item = &Inode> {
+    pub(crate) fn retired_within(&self, path: &str) -> impl Iterator<Item = &Inode> {
         let linked = self.paths_within(path).flat_map(|path| self.linked_at(path));
         linked.filter(|inode| !inode.is_live())
     }

@@ -84,7 +84,7 @@ impl ReplyCache {
 
     /// Records that watch events for ACLs were requested, and empties the metadata cache: the ACLs
     /// cached so far may have changed without an event.
-    pub fn attribute_events_requested(&mut self) -> Moment {
+    pub(crate) fn attribute_events_requested(&mut self) -> Moment {
         self.reset_metadata();
         *self.attributes_asked.insert(self.moment())
     }
@@ -96,7 +96,13 @@ impl ReplyCache {
     }
 
     /// Caches the state of a znode that was requested at a moment, unless it has changed since.
-    pub fn keep_state(&mut self, asked: Moment, path: &str, znode: &mut Znode, follows: Follows) {
+    pub(crate) fn keep_state(
+        &mut self,
+        asked: Moment,
+        path: &str,
+        znode: &mut Znode,
+        follows: Follows,
+    ) {
         let is_readable = self.identities.rights(&znode.acl).owner.intersects(Permissions::READ);
         if !is_readable || znode.is_ambiguous() {
             self.metadata.forget(path);
@@ -107,7 +113,7 @@ impl ReplyCache {
 
     /// Caches a znode that this mount has created. Prefers the state in the echo, if any, which has
     /// the ACL as the server has stored it.
-    pub fn keep_created(&mut self, as_of: Moment, path: &str, znode: &Znode) {
+    pub(crate) fn keep_created(&mut self, as_of: Moment, path: &str, znode: &Znode) {
         let mut state = self.metadata.kind(path).unwrap_or(znode).clone();
         // A `create` makes the connection follow the new znode only if its data is null.
         let is_null = znode.null_data == Some(true);
@@ -126,7 +132,7 @@ impl ReplyCache {
     }
 
     /// Returns a state for stat(2) while no server answers.
-    pub fn last_known(&self, znode: &str) -> Option<&Znode> {
+    pub(crate) fn last_known(&self, znode: &str) -> Option<&Znode> {
         self.metadata.last_known(znode)
     }
 

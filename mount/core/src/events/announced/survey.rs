@@ -44,19 +44,19 @@ impl AnnouncedDirectory {
 
 impl Announced {
     /// Returns the next directory to survey.
-    pub fn next_unsurveyed(&mut self) -> Option<Arc<str>> {
+    pub(crate) fn next_unsurveyed(&mut self) -> Option<Arc<str>> {
         let mut queued = std::iter::from_fn(|| self.unsurveyed.pop_front());
         queued.find(|path| self.directories.get(path).is_some_and(AnnouncedDirectory::needs_survey))
     }
 
     /// Schedules the survey of every directory that is not completely known.
-    pub fn survey_again(&mut self) {
+    pub(crate) fn survey_again(&mut self) {
         let incomplete = self.directories.iter().filter(|(_, known)| known.needs_survey());
         self.unsurveyed = incomplete.map(|(directory, _)| directory.clone()).collect();
     }
 
     /// Records that the names of a directory are about to be requested.
-    pub fn begin_survey(&mut self, directory: &str) -> Option<Ticket> {
+    pub(crate) fn begin_survey(&mut self, directory: &str) -> Option<Ticket> {
         self.surveys += 1;
         let ticket = Ticket { number: self.surveys, misses: self.misses };
         self.directories.get_mut(directory)?.survey.listing = Some((ticket, HashSet::new()));
@@ -73,7 +73,7 @@ impl Announced {
 
     /// Records the names that a survey has found. Returns false if they are outdated; another survey
     /// is then due.
-    pub fn listed(&mut self, directory: &str, ticket: Ticket, names: &[String]) -> bool {
+    pub(crate) fn listed(&mut self, directory: &str, ticket: Ticket, names: &[String]) -> bool {
         let Some(removed) = self.end_listing(directory, ticket) else { return false };
         let remaining = names.iter().filter(|name| !removed.contains(name.as_str()));
         self.surveyed(directory, remaining.map(|name| (name.clone(), Child::default())).collect());
@@ -84,7 +84,7 @@ impl Announced {
     }
 
     /// Records that a directory was not listed.
-    pub fn survey_failed(&mut self, directory: &str, ticket: Ticket, is_too_large: bool) {
+    pub(crate) fn survey_failed(&mut self, directory: &str, ticket: Ticket, is_too_large: bool) {
         if self.end_listing(directory, ticket).is_some()
             && let Some(known) = self.directories.get_mut(directory)
         {
@@ -93,7 +93,7 @@ impl Announced {
     }
 
     /// Records all children of a directory. Those already known keep their announced state.
-    pub fn surveyed(&mut self, directory: &str, children: Vec<(String, Child)>) {
+    pub(crate) fn surveyed(&mut self, directory: &str, children: Vec<(String, Child)>) {
         let Some(known) = self.directories.get_mut(directory) else { return };
         if known.is_complete || self.reported_up_to.is_some() {
             return;
@@ -110,7 +110,7 @@ impl Announced {
     }
 
     /// Adds file types and zxids to the children of which a survey has recorded only the names.
-    pub fn classified(&mut self, directory: &str, children: Vec<(String, Child)>) {
+    pub(crate) fn classified(&mut self, directory: &str, children: Vec<(String, Child)>) {
         if self.reported_up_to.is_some() {
             return;
         }
@@ -131,19 +131,19 @@ impl Announced {
     }
 
     /// Records that the kernel is asked to forget every directory.
-    pub fn expect_pruning(&mut self) {
+    pub(crate) fn expect_pruning(&mut self) {
         for known in self.directories.values_mut() {
             known.survey.was_pruned = true;
         }
     }
 
     /// Returns whether the kernel has kept a directory although a sweep asked for its eviction.
-    pub fn has_survived(&self, directory: &str) -> bool {
+    pub(crate) fn has_survived(&self, directory: &str) -> bool {
         self.directories.get(directory).is_some_and(|known| known.survey.was_pruned)
     }
 
     /// Returns the directories that were too large to be listed.
-    pub fn too_large(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn too_large(&self) -> impl Iterator<Item = &str> {
         let unlisted = self.directories.iter().filter(|(_, known)| !known.is_complete);
         unlisted.filter(|(_, known)| known.survey.is_too_large).map(|(path, _)| &**path)
     }

@@ -52,8 +52,8 @@ impl OpenFile {
     }
 
     /// Records that a program reads the file without seeing this handle's uncommitted changes.
-    pub fn value_seen(&mut self, is_committing: bool) {
-        if self.is_changed() || is_committing {
+    pub fn value_seen(&mut self, is_committing: impl FnOnce() -> bool) {
+        if self.is_changed() || is_committing() {
             self.early_read = EarlyRead::MaybeAfterClose;
         }
     }

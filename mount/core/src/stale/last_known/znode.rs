@@ -34,9 +34,9 @@ pub fn stat_of(response: &Response) -> Option<&Stat> {
 /// A subset of a znode's ACL, data and list of children.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Parts {
-    pub acl: bool,
-    pub data: bool,
-    pub children: bool,
+    pub(crate) acl: bool,
+    pub(crate) data: bool,
+    pub(crate) children: bool,
 }
 
 impl Parts {
@@ -113,16 +113,16 @@ impl Names {
 pub(super) struct Entry {
     /// Which of ACL, data and children programs have read, and are therefore kept up to date. Any
     /// use of the znode counts as a read of its ACL.
-    pub wanted: Parts,
+    pub(crate) wanted: Parts,
     /// The contents that are kept up to date only so that the znode's directory stays complete.
-    pub ahead: Parts,
+    pub(crate) ahead: Parts,
     /// Whether the names of the children are being fetched for a program's listing.
     #[serde(skip)]
-    pub is_being_listed: bool,
+    pub(crate) is_being_listed: bool,
     found: Found,
     /// Whether the cached state was still current at the session's last reply. Only then may it be
     /// served.
-    pub is_confirmed: bool,
+    pub(crate) is_confirmed: bool,
 }
 
 impl Entry {

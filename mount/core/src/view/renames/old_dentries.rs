@@ -23,13 +23,13 @@ pub(in crate::view) struct OldDentries {
 
 impl OldDentries {
     /// Records that a thread may have reached an inode through an old dentry until now.
-    pub fn expect_late_requests(&mut self, number: InodeNo, now: Duration) {
+    pub(crate) fn expect_late_requests(&mut self, number: InodeNo, now: Duration) {
         while self.recent.pop_front_if(|(_, time)| *time + LATE_REQUEST <= now).is_some() {}
         self.recent.push_back((number, now));
     }
 
     /// Records that the kernel has invalidated all old dentries in a directory.
-    pub fn invalidated(&mut self, directory: InodeNo, now: Duration) {
+    pub(crate) fn invalidated(&mut self, directory: InodeNo, now: Duration) {
         let invalid = self.valid.extract_if(|(_, parent)| *parent == directory);
         for (number, _) in invalid.collect::<Vec<_>>() {
             self.expect_late_requests(number, now);
@@ -37,7 +37,7 @@ impl OldDentries {
     }
 
     /// Records that a local rename may have moved an old dentry from one directory to another.
-    pub fn carry(&mut self, from: InodeNo, to: InodeNo) {
+    pub(crate) fn carry(&mut self, from: InodeNo, to: InodeNo) {
         let left = self.valid.iter().filter(|(_, parent)| *parent == from);
         let carried: Vec<_> = left.map(|(inode, _)| (*inode, to)).collect();
         self.valid.extend(carried);
@@ -84,7 +84,7 @@ impl KernelView {
 
     /// Returns whether an inode or one of its ancestors still has a dentry from before a remote
     /// rename.
-    pub fn has_old_name(&self, number: InodeNo) -> bool {
+    pub(crate) fn has_old_name(&self, number: InodeNo) -> bool {
         self.is_within_any(number, self.renames.old_dentries.valid.iter().map(|(moved, _)| *moved))
     }
 

@@ -43,7 +43,7 @@ impl KernelView {
 
     /// Returns whether a remote rename has moved the znode `found`, or its directory, while a
     /// lookup waited for the server. `directory` is a clone from before the request.
-    pub fn has_moved_away(&self, directory: &Inode, dentry: Dentry, found: &Stat) -> bool {
+    pub(crate) fn has_moved_away(&self, directory: &Inode, dentry: Dentry, found: &Stat) -> bool {
         let is_elsewhere = |now: &Inode| now.was_renamed() && now.czxid() != directory.czxid();
         self.inodes.get(directory.number).is_some_and(is_elsewhere)
             || self
@@ -54,7 +54,7 @@ impl KernelView {
 
     /// Returns the directory inodes that were at `path` before the renames that are still to be
     /// replayed.
-    pub fn former_directories(&self, path: &str) -> Vec<&Inode> {
+    pub(crate) fn former_directories(&self, path: &str) -> Vec<&Inode> {
         let pending = self.renames.stages.all_moved().filter(|moved| moved.has_directories);
         // Follow the path through the pending renames. The last of them has created its znode.
         let mut now = path.to_string();
@@ -93,7 +93,7 @@ impl KernelView {
 
     /// Returns the inode that has moved with a remote rename, unless a local call has since removed
     /// or renamed it.
-    pub fn rename_source(&self, rename: &Rename) -> Option<&Inode> {
+    pub(crate) fn rename_source(&self, rename: &Rename) -> Option<&Inode> {
         let inode = self.inodes.get(self.renames.stages.moved(rename.zxid)?.source?)?;
         let is_last_move = self.announcer.changes.is_renamed(&inode.path);
         (!inode.lifecycle.is_unlinked() && is_last_move).then_some(inode)

@@ -22,12 +22,12 @@ const VERDICTS_MAX: Limit = Limit::new(1024, 2);
 pub(in crate::view) struct UnconfirmedRename {
     /// The zxid of the rename. Only older values are certainly the moved file's, and can confirm
     /// the rename.
-    pub since: Zxid,
-    pub was_empty: bool,
+    pub(crate) since: Zxid,
+    pub(crate) was_empty: bool,
 }
 
 #[derive(Default, Clone, Serialize, Deserialize)]
-pub struct Proofs {
+pub(crate) struct Proofs {
     /// Whether each of the last transactions is a rename, if the server or a marker has said so.
     pub(super) verdicts: BTreeMap<Zxid, bool>,
     /// By inode, the files that have moved with a rename that was only inferred.

@@ -59,18 +59,18 @@ fn next(stage: Option<Stage>, transition: Transition) -> Option<Stage> {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Candidate {
-    pub rename: Rename,
+    pub(crate) rename: Rename,
     /// Whether the rename's target was an existing file.
-    pub replaces: bool,
+    pub(crate) replaces: bool,
 }
 
 /// What has moved with a rename.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Moved {
-    pub rename: Rename,
+    pub(crate) rename: Rename,
     /// The inode that the helper will rename.
-    pub source: Option<InodeNo>,
-    pub has_directories: bool,
+    pub(crate) source: Option<InodeNo>,
+    pub(crate) has_directories: bool,
 }
 
 impl Moved {
