@@ -24,7 +24,7 @@
 //! | **descriptors** | | |
 //! | a file that is only descriptor 1 or 2 | that only the last close commits | `files/closes.rs` |
 //! | a new child with the file as its output | that the child is the opener | `files/closes.rs` |
-//! | the opener, and its last descriptor | which call commits, and who gets the error | `files/policy.rs` |
+//! | the opener, and its last descriptor | which call commits, and who gets the error | `files/commit.rs` |
 //! | the opener, or descriptors 0 to 9 | which size `stat` shows | `files/length.rs` |
 //! | the opener, its main thread and offset | when a reader gets a newer value | `ops/files/unread.rs` |
 //! | the thread with a lease on the pages | who waits for whom | `fuse/page_leases.rs` |

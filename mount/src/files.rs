@@ -1,9 +1,6 @@
-//! Open files: their state ([`open_file`]), when their changes are committed ([`policy`]) and how
-//! ([`commit`]), also while they stay open ([`timer`]), and what other programs see until then
-//! ([`length`], [`early_reads`]).
-//!
-//! The modules form layers, from the lowest: the state of a file, the policy, the commits, and the
-//! events that start a commit. `mount/README.md` lists them.
+//! Open files as requests share them: how their changes are committed ([`commit`]), at a close
+//! ([`closes`]) or while they stay open ([`timer`]), and what other programs see until then
+//! ([`length`], [`early_reads`]). Their state and the policy are in [`znodefs_mount_core::files`].
 
 pub(crate) mod close_queue;
 pub(crate) mod closes;

@@ -1,8 +1,7 @@
 //! Everything between a watch event and its inotify event. FUSE cannot send inotify events, so a
 //! [`helper`] process replays each remote change on the mountpoint, and the kernel sends real ones.
-//! The [`replayer`] gets the changes from the cache or from a [`compare`] after an outage. Each is
-//! a [`case`] for the [`policy`], whose steps become a [`plan`]. The helper's requests are answered
-//! from the plan's [`intents`].
+//! The [`replayer`] gets the changes from the view or from a [`compare`] after an outage, and
+//! [`znodefs_mount_core::replay`] decides on its steps.
 
 mod compare;
 pub(crate) mod entrances;

@@ -1,7 +1,7 @@
 //! Mounts a ZooKeeper tree as a file system, as a FUSE client of the ZooKeeper protocol.
 //!
 //! Start with [`run`], which connects a session with a mountpoint.
-//! `mount/README.md` shows the layers of the modules, whose imports run one way, and
+//! The state machines are in `znodefs-mount-core`. `mount/README.md` shows the layers of the modules, whose imports run one way, and
 //! `docs/semantics.md` the effect of each system call. Only tests need the module `harness`.
 //! This crate is internal: the supported API is `znodefs-client`.
 

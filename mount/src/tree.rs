@@ -1,5 +1,5 @@
-//! Reads and changes znodes through the mount's session, independently of inodes and handles. File
-//! or directory is decided in [`znode`] only, and lost replies are resolved in [`change`] only,
+//! Reads and changes znodes through the mount's session, independently of inodes and handles. Lost
+//! replies are resolved in [`change`] only,
 //! with the markers of [`once`]. Each change names its [`Target`]. [`stale`] answers reads without a
 //! quorum.
 

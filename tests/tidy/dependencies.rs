@@ -109,3 +109,14 @@ fn the_library_adds_only_the_default_provider_to_rustls() {
         assert!(!built.contains_key("ring"), "{selection}");
     }
 }
+
+#[test]
+fn the_cores_have_no_dependency_for_io() {
+    for core in ["-p znodefs-core", "-p znodefs-mount-core"] {
+        let built = crates(core);
+        assert!(built.contains_key("znodefs-wire"), "{core}");
+        for name in ["fuser", "tokio", "nix", "rustix", "procfs-core"] {
+            assert!(!built.contains_key(name), "{name} in {core}");
+        }
+    }
+}

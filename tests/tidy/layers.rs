@@ -72,8 +72,9 @@ fn origins(root: &str) -> HashMap<&str, &str> {
 }
 
 /// The folders with a table of layers: each with the file and the path of its root module.
-const LAYERED: [(&str, &str, &str); 8] = [
+const LAYERED: [(&str, &str, &str); 9] = [
     ("mount/src", "mount/src/lib.rs", "crate::"),
+    ("mount/core/src", "mount/core/src/lib.rs", "crate::"),
     ("mount/src/files", "mount/src/files.rs", "crate::files::"),
     ("mount/src/ops", "mount/src/ops.rs", "crate::ops::"),
     ("mount/src/process", "mount/src/process.rs", "crate::process::"),
@@ -129,7 +130,7 @@ fn the_mutexes_of_the_mount_take_part_in_the_lock_order() {
         ["parking_lot::", "std::sync::"].iter().any(|source| line.contains(source))
             && line.contains("Mutex")
     };
-    let files = code_below("mount/src").into_iter();
+    let files = code_below("mount/src").into_iter().chain(code_below("mount/core/src"));
     let files = files.filter(|(path, _)| !others.iter().any(|other| path.ends_with(other)));
     let unchecked = files.filter(|(_, code)| code.lines().any(is_unchecked));
     let findings = unchecked.map(|(path, _)| path.display().to_string());
