@@ -6,6 +6,9 @@ use std::sync::Arc;
 use fuser::Errno;
 use libc::{O_CREAT, O_EXCL, O_WRONLY};
 use znodefs::recipe::lock_directory::HOLDER;
+use znodefs::wire::Request;
+use znodefs::wire::request::CreateRequest;
+use znodefs::{Acl, CreateMode};
 use znodefs_mount::harness::Caller;
 
 use super::{SCRIPTS, areas, run_round};
@@ -80,7 +83,9 @@ impl Round {
         world.note(here.number, || what.clone());
 
         let script = machine.processes.run(INIT, interpreter);
-        machine.mkdir(script, directory).await?;
+        let create = CreateRequest::new(directory, None, Acl::open(), CreateMode::Persistent, 0);
+        world.ensemble.write(&Request::Create(create));
+        machine.sync().await?;
         self.copy(script).await;
         areas::create(world, directory);
         machine.sync().await?;
