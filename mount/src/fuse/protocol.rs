@@ -12,8 +12,7 @@ const WANTED: [InitFlags; 7] = [
     InitFlags::FUSE_ATOMIC_O_TRUNC,
     // Allows parallel operations in a directory.
     InitFlags::FUSE_PARALLEL_DIROPS,
-    // The mode and the umask arrive separately. Together they distinguish tar's ordinary
-    // O_NONBLOCK from the O_NONBLOCK that requests a sequential znode.
+    // The mode and the umask arrive separately, and the adapter applies the umask.
     InitFlags::FUSE_DONT_MASK,
     // Files never have set-user-ID bits that a write would clear.
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,

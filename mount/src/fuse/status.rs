@@ -113,7 +113,7 @@ impl Status {
             ("values_requested_ahead", fs.prefetcher.values_requested()),
             ("commits", fs.committer.commits() as usize),
             ("lost_writes", fs.committer.loss_count()),
-            ("inodes", view.inodes().len()),
+            ("inodes", view.inodes().count()),
             ("open_handles", fs.files.len() + fs.listings.open_count() + self.open.len()),
         ];
         let stale = fs.tree.stale().into_iter().flat_map(|stale| stale.sizes());

@@ -197,7 +197,7 @@ pub(crate) async fn prune(fs: &Filesystem) {
 /// Waits until the inode table has not shrunk during one `pause`. FORGETs arrive asynchronously, and
 /// none comes for an inode that is in use.
 async fn wait_for_forgets(fs: &Filesystem, pause: Duration) {
-    let count = || fs.cache.inodes().len();
+    let count = || fs.cache.inodes().count();
     let mut before = usize::MAX;
     while count() < before {
         before = count();

@@ -50,7 +50,7 @@ impl Served {
     /// Evicts unused inodes before a take-over, if the inode table is large. Returns the number
     /// that remain.
     pub(crate) async fn prune_for_take_over(&self) -> usize {
-        let count = || self.filesystem.cache.inodes().len();
+        let count = || self.filesystem.cache.inodes().count();
         if count() >= PRUNED_MIN {
             super::sweep::prune(&self.filesystem).await;
         }

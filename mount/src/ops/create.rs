@@ -615,7 +615,7 @@ async fn create_data_file(
         if fs.tree.has_data(&directory.path, &mut znode).await? {
             require(!exclusive, Errno::EEXIST)?;
         } else {
-            let target = Target::of(&directory);
+            let target = Target::of(directory);
             let set = fs.tree.update_data(&target, Some(Bytes::new()), znode.stat.version, None);
             let Some(Content { stat, .. }) = set.await? else { continue };
             znode = Znode { stat, null_data: Some(false), ..znode };

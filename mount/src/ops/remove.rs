@@ -249,7 +249,7 @@ impl Removal {
         // The cached stat may be that of an earlier znode at the same path.
         let known = held.as_ref().map(|held| held.znode.stat).unwrap_or_default();
         let parent = directory.number;
-        let directory = Target::of(&directory);
+        let directory = Target::of(directory);
         let mut removal =
             Removal { name, path, directory, parent, held, is_ended_lock: false, suffix, caller };
 

@@ -333,6 +333,12 @@ impl Walks {
     }
 }
 
+impl Default for Walks {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -224,7 +224,7 @@ impl Caches<'_> {
         self.replies.values.outdate_all();
 
         // Invalidate at once what the kernel may still use. `invalidate_more` does the rest.
-        let is_small = self.inodes.len() <= 4 * self.slice;
+        let is_small = self.inodes.count() <= 4 * self.slice;
         let is_urgent = |inode: &&Inode| {
             is_small
                 || inode.shown_at.is_none_or(|at| self.replies.now < at + SHOWN_TIME_MAX)

@@ -94,7 +94,7 @@ impl Sweeper<'_> {
 
     /// Returns the number of names in the largest table that only the kernel can shrink.
     fn load(&self) -> usize {
-        self.inodes.len().max(self.announcer.announced.len()).max(self.sweeps.absent.len())
+        self.inodes.count().max(self.announcer.announced.len()).max(self.sweeps.absent.len())
     }
 
     fn limit(&self) -> usize {

@@ -23,14 +23,14 @@ impl Committer {
         let known = self.cache.known_value(inode);
         let found = match known {
             Some(known) => Some(known),
-            None => self.tree.content_of(&Target::of(&inode)).await.unless(NoAuth)?,
+            None => self.tree.content_of(&Target::of(inode)).await.unless(NoAuth)?,
         };
-        self.check_not_replaced(inode.number, &Target::of(&inode))?;
+        self.check_not_replaced(inode.number, &Target::of(inode))?;
         let found = found.map(Value::of);
         let last = commit.base().map(|base| &*base.data);
         let now = found.as_ref().map(|found| &*found.data);
         if !self.cache.lock().confirm_rename(inode.number, last, now) {
-            return Err(Target::of(&inode).missing());
+            return Err(Target::of(inode).missing());
         }
 
         match commit {

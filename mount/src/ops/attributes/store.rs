@@ -114,7 +114,7 @@ pub(in crate::ops) async fn set_acl(
 ) -> Result<bool> {
     let acl = without_spent_mark(&acl, &inode.znode);
     let asked = fs.cache.moment();
-    let Some(stat) = fs.tree.update_acl(&Target::of(&inode), &acl, aversion).await? else {
+    let Some(stat) = fs.tree.update_acl(&Target::of(inode), &acl, aversion).await? else {
         return Ok(false);
     };
     fs.cache.lock().acl_set(asked, inode, acl, stat);

@@ -43,7 +43,7 @@ impl Name {
             parent: directory.number,
             shown: name.to_string_lossy().into_owned(),
             path,
-            directory: Target::of(&directory),
+            directory: Target::of(directory),
             directory_acls: None,
             omits_metadata: false,
             suffix: None,

@@ -109,7 +109,7 @@ async fn the_call_of_a_killed_process_leaves_no_inode_or_handle() {
         crate::fuse::route::undo(fs, Ok(mount.call(ROOT, call).await.unwrap())).await;
     }
     fs.barriers.settle(None).await;
-    assert_eq!((fs.cache.inodes().len(), fs.files.all().len()), (1, 0));
+    assert_eq!((fs.cache.inodes().count(), fs.files.all().len()), (1, 0));
     assert_eq!(mount.names("/").await, ["d"]);
     let opened = fs.opendir(ROOT_USER, ROOT).await.unwrap();
     crate::fuse::route::undo(fs, Ok(Answer::OpenedDirectory(opened))).await;

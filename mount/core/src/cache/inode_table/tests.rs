@@ -41,7 +41,7 @@ fn a_forgotten_directory_stays_while_it_leads_to_an_inode() {
     assert!(table.forget(b, 1).is_empty() && table.forget(a, 1).is_empty());
     assert_eq!(table.shown_path(file).as_deref(), Some("a/b/f"));
     let left: Vec<_> = table.forget(file, 1).iter().map(|inode| inode.number).collect();
-    assert_eq!((left, table.len()), (vec![file, b, a], 1));
+    assert_eq!((left, table.count()), (vec![file, b, a], 1));
 }
 
 #[test]
