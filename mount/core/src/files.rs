@@ -1,5 +1,6 @@
 //! Open files: their state ([`open_file`]) with its buffered [`changes`], and when these are committed
-//! ([`policy`]). The other modules keep the records for `@status/problems`.
+//! ([`policy`]). [`incomplete`] keeps a file that has lost data from replacing another. [`losses`] and
+//! [`rewrites`] keep records for `@status/problems`.
 
 pub mod changes;
 pub mod incomplete;

@@ -1,5 +1,5 @@
-//! The `st_size` that each process sees. A writer sees the length with its buffered changes. A
-//! reader sees the length of the value that it is reading. Other processes see the committed
+//! The `st_size` that each process sees. A writer sees the length with its buffered changes, and so
+//! does a process whose output is redirected to the file. A reader sees the length of the value that it is reading. Other processes see the committed
 //! length, except while a program changes the file through `O_RDWR`: the kernel has one `i_size`
 //! for all processes, and that program relies on it.
 
@@ -14,12 +14,50 @@ use crate::caller::processes::{Processes, find_process, inspect_thread};
 
 /// The facts about an open file, copied so that no lock is held while `/proc` is read.
 struct Lengths {
+    /// The main thread of a process that writes, or the thread that has opened the file for reading.
     opener: ThreadId,
     mode: OpenMode,
     /// The length with the buffered changes, if there are any.
     pending: Option<usize>,
     /// The length of the value that a reader is reading.
     held: Option<usize>,
+}
+
+impl Lengths {
+    fn is_written_by(&self, processes: &dyn Processes, thread: ThreadId) -> bool {
+        self.mode.write && processes.is_thread_of(self.opener.as_pid(), thread)
+    }
+
+    /// Returns the length that this open file makes a thread see, if any.
+    async fn seen_by(
+        &self,
+        processes: &Arc<dyn Processes>,
+        thread: ThreadId,
+        inode: InodeNo,
+    ) -> Option<usize> {
+        let Some(pending) = self.pending.filter(|_| self.mode.write) else {
+            let is_reader = self.opener == thread && thread != NO_THREAD;
+            return self.held.filter(|_| is_reader);
+        };
+        let is_redirected = inspect_thread(processes, thread, move |processes, thread| {
+            processes.is_redirected_to(thread, inode)
+        });
+        let sees_changes =
+            self.mode.read || self.is_written_by(&**processes, thread) || is_redirected.await;
+        sees_changes.then_some(pending)
+    }
+}
+
+/// Returns the longest of the values that a thread's process is reading, so that no read is cut short.
+/// The `GETATTR` of fstat(2) has no file handle, and Node.js and Go make the call from any thread.
+async fn longest_held(
+    processes: &Arc<dyn Processes>,
+    thread: ThreadId,
+    files: &[Lengths],
+) -> Option<usize> {
+    let process = find_process(processes, thread).await;
+    let own = files.iter().filter(|file| processes.is_thread_of(process, file.opener));
+    own.filter_map(|file| file.held).max()
 }
 
 /// In all methods, `length` is that of the znode's value.
@@ -41,39 +79,15 @@ impl OpenFiles {
 
         let files = self.lengths(inode, length);
         for file in files.iter().rev() {
-            if file.mode.write
-                && let Some(pending) = file.pending
-            {
-                let is_redirected =
-                    inspect_thread(processes, caller.thread, move |processes, thread| {
-                        processes.is_redirected_to(thread, inode)
-                    });
-                if file.mode.read
-                    || processes.is_thread_of(file.opener.as_pid(), caller.thread)
-                    || is_redirected.await
-                {
-                    return pending;
-                }
-            } else if file.opener == caller.thread
-                && file.opener != NO_THREAD
-                && let Some(held) = file.held
-            {
-                return held;
+            if let Some(own) = file.seen_by(processes, caller.thread, inode).await {
+                return own;
             }
         }
-
-        let writes = files.iter().any(|file| {
-            file.mode.write && processes.is_thread_of(file.opener.as_pid(), caller.thread)
-        });
+        let writes = files.iter().any(|file| file.is_written_by(&**processes, caller.thread));
         if writes || files.iter().all(|file| file.held.is_none_or(|held| held == length)) {
             return length;
         }
-        // The `GETATTR` of fstat(2) has no file handle, and Node.js and Go make the call from any
-        // thread. If the process is reading several versions, report the longest, so that no read
-        // is cut short.
-        let process = find_process(processes, caller.thread).await;
-        let own = files.iter().filter(|file| processes.is_thread_of(process, file.opener));
-        own.filter_map(|file| file.held).max().unwrap_or(length)
+        longest_held(processes, caller.thread, &files).await.unwrap_or(length)
     }
 
     /// Returns whether a process that has an inode open may see another `st_size` than `length`.

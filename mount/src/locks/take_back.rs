@@ -114,7 +114,7 @@ impl Locks {
             Err(failure) if is_unknown(failure) => {
                 call.fail();
                 if lost_reply.is_some() && claim.ends_after_timeout() {
-                    call.discount_changes();
+                    call.all_changes_undone();
                 }
                 let doubt = Doubt { claim, session, before, lost_reply };
                 let locks = self.clone();

@@ -43,13 +43,14 @@ impl Context {
 /// What has happened so far in one attempt to serve a FUSE request.
 #[derive(Default)]
 pub(crate) struct CallProgress {
-    /// The number of changes that may have reached a server.
+    /// The number of changes that may have reached a server. Each counts when it is sent, and until it
+    /// is known not to have been applied, or is undone. The attempt may be retried only at zero.
     pub(super) changes: AtomicUsize,
     /// Whether the attempt has had the reply to a write or a `sync`, so that it needs no further
     /// `sync`.
     pub(super) has_caught_up: AtomicBool,
     pub(super) lost_reply: Mutex<Option<LostReply>>,
-    /// The limit that the last such reply has named for its znode.
+    /// The limit that the last reply to a write or a `sync` has named for its znode.
     pub(super) length_max: Mutex<Option<u64>>,
     /// Whether the caller gets an error, whatever becomes of the attempt's changes.
     has_failed: AtomicBool,
@@ -72,12 +73,12 @@ impl CallProgress {
     }
 
     /// Records that the mount undoes the attempt's changes, so that a retry is safe.
-    pub(crate) fn discount_changes(&self) {
+    pub(crate) fn all_changes_undone(&self) {
         self.changes.store(0, Ordering::Relaxed);
     }
 
     /// Records that one of the changes was not applied.
-    pub(super) fn discount_change(&self) {
+    pub(super) fn one_change_unapplied(&self) {
         let less = |changes: usize| changes.checked_sub(1);
         let _ = self.changes.try_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }

@@ -149,7 +149,7 @@ impl Tree {
                 return Ok(Some(self.reuse_marker(marker, stat, Vec::new())));
             }
             if was_lost && let Some(call) = CallProgress::current() {
-                call.discount_change();
+                call.one_change_unapplied();
             }
             // Operation 0 sets the marker. After any other failure the marker is unchanged, and can
             // be reused.

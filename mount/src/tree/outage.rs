@@ -1,4 +1,4 @@
-//! Accesses during an outage: attributes that the kernel knows and the size of the file system are
+//! Accesses while no server answers in time: attributes that the kernel knows and the size of the file system are
 //! returned from memory, so that `stat`, `df` and `mountpoint` do not hang. Contents and changes
 //! wait for a server. [`CallProgress`] tells whether a call that has failed may be retried.
 
@@ -49,7 +49,7 @@ pub(super) fn counted(request: &Request<'_>, reply: PendingReply) -> PendingRepl
             Err(error) => matches!(error, Error::TimedOut { .. }),
         };
         if is_unapplied {
-            attempt.discount_change();
+            attempt.one_change_unapplied();
         }
         result
     })

@@ -351,7 +351,8 @@ impl InodeTable {
         let mut inode = self.get(number)?;
         while inode.number != ROOT {
             // Dentries from before and after pending renames may form a cycle of parents.
-            if !(self.is_named(inode) || self.has_former_name(inode)) || names.len() > self.count() {
+            if !(self.is_named(inode) || self.has_former_name(inode)) || names.len() > self.count()
+            {
                 return None;
             }
             names.push(&*inode.name);

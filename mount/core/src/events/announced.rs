@@ -230,7 +230,7 @@ impl Announced {
     /// Makes the next comparison report a znode as created if it exists, and otherwise as deleted,
     /// since watchers may know an earlier znode at its path.
     pub(crate) fn leave_to_comparison(&mut self, znode: &str) {
-        self.mark_replaced(znode);
+        self.mark_deleted_keeping_entries(znode);
         self.seen.insert(znode.into());
     }
 
@@ -274,7 +274,7 @@ impl Announced {
 
     /// Records a znode's deletion as announced, but keeps the record of its entries for a later
     /// znode at the same path.
-    pub(crate) fn mark_replaced(&mut self, znode: &str) {
+    pub(crate) fn mark_deleted_keeping_entries(&mut self, znode: &str) {
         self.seen.remove(znode);
         let Some((directory, name)) = self.place(znode) else { return };
         directory.survey.removed_meanwhile(name);
@@ -285,7 +285,7 @@ impl Announced {
 
     /// Records a znode's deletion as announced, and drops the record of its entries.
     pub(crate) fn mark_deleted(&mut self, znode: &str) {
-        self.mark_replaced(znode);
+        self.mark_deleted_keeping_entries(znode);
         self.release(znode);
     }
 

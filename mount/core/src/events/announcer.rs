@@ -122,6 +122,7 @@ impl Announcer {
     pub(crate) fn reannounce_write(&mut self, znode: &str, zxid: Zxid, omits_close: bool) {
         if !self.changes.queue_own_value(znode, zxid, omits_close) {
             self.set_here.remove(znode);
+            // With no value on record, the comparison finds this one.
             self.announced.mark_set(znode, Zxid::ZERO);
             self.miss(Zxid(zxid.0 - 1));
         }
@@ -167,6 +168,21 @@ impl Announcer {
             return;
         }
 
+        let same = self.record_name(znode, remote, now, replayed);
+        if let Some(now) = now {
+            self.record_value(znode, remote, now, replayed, same);
+        }
+    }
+
+    /// Records whether programs know the znode after a replay. Returns what they knew of this same znode
+    /// before.
+    fn record_name(
+        &mut self,
+        znode: &str,
+        remote: &PendingChange,
+        now: Option<&Znode>,
+        replayed: Replayed,
+    ) -> Option<Child> {
         let before = self.announced.child(znode);
         let created = now.map_or(replayed.as_of.max(remote.after), |now| now.stat.czxid);
         let same = before.filter(|before| before.czxid == created);
@@ -184,15 +200,25 @@ impl Announcer {
             _ if before.is_some_and(|before| before.czxid > newest) => {}
             None => self.announced.mark_deleted(znode),
             Some(_) if is_later && replayed.appeared.is_none() => {
-                self.announced.mark_replaced(znode)
+                self.announced.mark_deleted_keeping_entries(znode)
             }
             Some(now) => {
                 let shape = replayed.held.unwrap_or_else(|| now.shape(None));
                 self.mark_existing(znode, Child::new(&now.stat, AnnouncedKind::of(shape)));
             }
         }
+        same
+    }
 
-        let Some(now) = now else { return };
+    /// Records which value programs know after a replay. `same` is the result of `record_name`.
+    fn record_value(
+        &mut self,
+        znode: &str,
+        remote: &PendingChange,
+        now: &Znode,
+        replayed: Replayed,
+        same: Option<Child>,
+    ) {
         if replayed.has_value {
             self.changes.value_replayed(znode, now.stat.mzxid);
         } else if remote.compared.is_none() && self.announced.missed_of(znode).is_some() {
@@ -221,7 +247,7 @@ impl Announcer {
         match appeared.map(AnnouncedKind::of) {
             _ if self.changes.is_overtaken(znode) => {}
             Some(kind) => self.announced.mark_announced(znode, Child::created(czxid, kind)),
-            None if remote.was_there => self.announced.mark_replaced(znode),
+            None if remote.was_there => self.announced.mark_deleted_keeping_entries(znode),
             None => {}
         }
         self.keep_own_value(znode);

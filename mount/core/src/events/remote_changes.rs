@@ -64,7 +64,7 @@ pub struct PendingChange {
 impl PendingChange {
     /// Returns whether this may be a local change made under another name, such as `f@eph`. It
     /// counts as announced, but `f` still needs its inotify event.
-    pub(crate) fn is_local(&self) -> bool {
+    pub(crate) fn may_be_local(&self) -> bool {
         self.suffixed.is_some() || self.is_changed && self.last.is_none()
     }
 

@@ -1,5 +1,4 @@
-//! Reduces what is known about a changed znode to a [`State`] of the policy. All comparisons of
-//! transactions are here. No I/O.
+//! Reduces what is known about a changed znode to a [`State`] of the policy.
 
 use znodefs_wire::{Zxid, path};
 
@@ -90,13 +89,13 @@ impl<'a> Case<'a> {
         let LaterChanges { is_deleted, is_recreated, .. } = self.later;
         match self.remote.last {
             Some(Deleted) => is_recreated,
-            _ => is_deleted && self.now.is_none_or(|now| !self.is_old(now.stat.czxid)),
+            _ => is_deleted && self.now.is_none_or(|now| !self.existed_at_change(now.stat.czxid)),
         }
     }
 
     /// Returns whether a local program may have created or looked up an inode after `now` was read.
     /// The replay must leave that inode alone: if its znode is deleted, another event reports it.
-    pub(crate) fn predates(&self, inode: &Inode) -> bool {
+    pub(crate) fn is_created_after_reading(&self, inode: &Inode) -> bool {
         inode.is_created_after(self.as_of)
     }
 
@@ -111,7 +110,7 @@ impl<'a> Case<'a> {
     }
 
     /// Returns whether a znode was created no later than the change.
-    pub(crate) fn is_old(&self, czxid: Zxid) -> bool {
+    pub(crate) fn existed_at_change(&self, czxid: Zxid) -> bool {
         match (self.remote.zxid, self.now) {
             // One transaction can delete a znode and create another at the same path.
             (Some(zxid), _) if self.remote.last == Some(Deleted) => czxid < zxid,
@@ -152,7 +151,7 @@ impl<'a> Case<'a> {
             let state = State::Compared { held, difference };
             // A local change under another name counts as announced, so the comparison finds
             // nothing. It still needs its event.
-            if !decide(state).is_empty() || !self.remote.is_local() {
+            if !decide(state).is_empty() || !self.remote.may_be_local() {
                 return state;
             }
         }
@@ -186,7 +185,7 @@ impl<'a> Case<'a> {
 
     /// Returns the creation or deletion that the change reports about the present znode's name.
     fn name_event(&self, now: &Znode) -> NameEvent {
-        let is_later_znode = self.is_newer(now.stat.czxid);
+        let is_later_znode = self.is_created_after_change(now.stat.czxid);
         match (self.remote.last, self.remote.was_there) {
             _ if self.remote.suffixed.is_some() => NameEvent::Suffixed,
             (Some(Deleted), true) => NameEvent::Deleted,
@@ -201,8 +200,9 @@ impl<'a> Case<'a> {
         let was_file = announced.child(self.znode).is_some_and(|child| {
             child.czxid == now.stat.czxid && child.kind == AnnouncedKind::File
         });
-        let is_set =
-            self.remote.is_changed && !self.is_newer(now.stat.czxid) && self.is_new_value(now);
+        let is_set = self.remote.is_changed
+            && !self.is_created_after_change(now.stat.czxid)
+            && self.is_new_value(now);
         if was_file && shape.is_directory() {
             Change::FirstChild
         } else if is_set && shape.is_leaf() {
@@ -215,7 +215,7 @@ impl<'a> Case<'a> {
     /// Like [`Case::state`], for a znode that does not exist.
     fn absent(&self, announced: &Announced, inode: Option<&Inode>) -> State {
         let known = match inode {
-            Some(inode) if self.is_newer(inode.czxid()) => Known::LaterZnode,
+            Some(inode) if self.is_created_after_change(inode.czxid()) => Known::LaterZnode,
             Some(_) => Known::Yes,
             None if self.remote.was_there => Known::Yes,
             None if self.remote.last == Some(Created) => Known::Maybe,
@@ -274,7 +274,7 @@ impl<'a> Case<'a> {
     }
 
     /// Returns whether the server has reported that a znode was created after the change.
-    fn is_newer(&self, czxid: Zxid) -> bool {
+    fn is_created_after_change(&self, czxid: Zxid) -> bool {
         self.remote.zxid.is_some_and(|zxid| czxid > zxid)
     }
 

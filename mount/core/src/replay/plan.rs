@@ -135,7 +135,7 @@ fn closed_change(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
         let Some(directory) = view.inodes().shown_path(inode.number) else { continue };
         let place = Place { parent: inode.number, directory, name: naming::DATA.into() };
         let held = view.inodes().find(inode.number, naming::DATA);
-        if held.is_some_and(|held| case.predates(held)) {
+        if held.is_some_and(|held| case.is_created_after_reading(held)) {
             continue;
         }
         let state = case.data_state(view.announced(), now, inode, held);
@@ -165,13 +165,18 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
     let mut steps = Vec::new();
 
     let alias = Place { name: format!("{}@dir", place.name), ..place.clone() };
-    let held = view.inodes().find(alias.parent, &alias.name).filter(|inode| !case.predates(inode));
+    let held = view
+        .inodes()
+        .find(alias.parent, &alias.name)
+        .filter(|inode| !case.is_created_after_reading(inode));
     if held.is_some_and(|held| now.is_none_or(|now| now.stat.czxid != held.czxid())) {
         steps.push(alias.remove(case, Shape::AsDirectory, held, Step::Remove));
     }
 
     let held = view.inodes().find(place.parent, &place.name);
-    if held.is_some_and(|held| case.predates(held)) || view.changes().is_overtaken(znode) {
+    if held.is_some_and(|held| case.is_created_after_reading(held))
+        || view.changes().is_overtaken(znode)
+    {
         return steps;
     }
 
@@ -219,7 +224,9 @@ fn past_name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<Re
     let moved = moved
         .or(held.filter(|held| view.new_name(held) == NewName::Pending))
         .filter(|inode| inode.shape.is_leaf());
-    let held = held.filter(|held| case.is_old(held.czxid()) && !case.predates(held));
+    let held = held.filter(|held| {
+        case.existed_at_change(held.czxid()) && !case.is_created_after_reading(held)
+    });
     let old = old_shape(view.announced(), znode, held);
     let stand_in = |shape| Intent::Placeholder { shape, path: znode.into(), appears: false };
 

@@ -1,6 +1,6 @@
 //! Answers lookups and stat(2) from memory while no server does.
 
-use znodefs_wire::{SessionId, Zxid, path};
+use znodefs_wire::{Zxid, path};
 
 use super::KernelView;
 use super::calls::Outcome;
@@ -102,7 +102,7 @@ impl KernelView {
             }
         };
         // The owner of an ephemeral znode may no longer be alive.
-        (znode.stat.ephemeral_owner == SessionId(0)).then(|| (shape, path, znode.clone()))
+        znode.is_persistent().then(|| (shape, path, znode.clone()))
     }
 
     /// Returns the last known inode of a name, even if the kernel has forgotten it during an

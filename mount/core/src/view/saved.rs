@@ -42,21 +42,41 @@ impl KernelView {
     }
 
     pub fn save(&self) -> SavedView {
-        let removed = self.replies.removed.iter();
+        // Without `..`, so that a new field cannot be forgotten. Those with `_` are rebuilt.
+        let KernelView {
+            inodes,
+            replies,
+            announcer,
+            renames,
+            attributes,
+            directory_times,
+            relays,
+            forgotten,
+            effects,
+            status,
+            echoes: _,
+            described: _,
+            outdated: _,
+            sweeps: _,
+            last_written: _,
+            options: _,
+            is_announcing: _,
+        } = self;
+        let removed = replies.removed.iter();
         SavedView {
-            inodes: self.inodes.save(),
-            forgotten: self.forgotten.values().cloned().collect(),
+            inodes: inodes.save(),
+            forgotten: forgotten.values().cloned().collect(),
             removed: removed.map(|(inode, value)| (*inode, value.clone())).collect(),
-            announcer: self.announcer.clone(),
-            renames: self.renames.clone(),
-            attributes: self.attributes.clone(),
-            relays: self.relays.clone(),
-            directory_times: self.directory_times.clone(),
-            expiring: self.effects.expiring.pending(),
-            unfollowed: self.effects.unfollowed.clone(),
-            moment: self.replies.journal.now(),
-            is_status_seen: self.status != StatusWatch::Unseen,
-            is_caching: self.replies.is_caching,
+            announcer: announcer.clone(),
+            renames: renames.clone(),
+            attributes: attributes.clone(),
+            relays: relays.clone(),
+            directory_times: directory_times.clone(),
+            expiring: effects.expiring.pending(),
+            unfollowed: effects.unfollowed.clone(),
+            moment: replies.journal.now(),
+            is_status_seen: *status != StatusWatch::Unseen,
+            is_caching: replies.is_caching,
         }
     }
 

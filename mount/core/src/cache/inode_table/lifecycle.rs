@@ -6,6 +6,7 @@
 //!                       └────────revive─────────┘  └─take_displaced──┘
 //! ```
 //!
+//! A `Live` inode can be displaced at once too, and only a retired one revives.
 //! Watch events about the path are recorded in any state, but cause no transition. The inode stays
 //! `Live` until a replay, a reply or a rename ends that state.
 
