@@ -77,6 +77,7 @@ pub(crate) fn serve(
     let (events, helper) = watching.map(|watching| (watching.events, watching.helper)).unzip();
     let duplicate = device.try_clone()?.into();
     let (served, session) = Served::new(filesystem, duplicate, helper, device, runtime.clone())?;
+    served.protocol.warn_of_missing();
     served.set_early(is_early);
     if let Some(events) = events {
         events.attach(&served.filesystem);

@@ -42,9 +42,6 @@ impl Protocol {
     /// Prepares the reply to INIT.
     pub(super) fn negotiate(config: &mut KernelConfig) -> Protocol {
         let offered = config.capabilities();
-        for capability in WANTED.into_iter().filter(|wanted| !offered.contains(*wanted)) {
-            tracing::warn!(?capability, "not supported by the kernel's FUSE");
-        }
         let flags = offered & (OPTIONAL | WANTED.into_iter().collect());
         // The defaults of `fuser` change between its releases. One of them, FUSE_ASYNC_DIO, would
         // reorder the parts of a large write.
@@ -56,6 +53,13 @@ impl Protocol {
         let _ = config.set_max_background(64);
         let Version(major, minor) = config.kernel_abi();
         Protocol { abi: (major, minor), flags: flags.bits() }
+    }
+
+    /// Logs the wanted capabilities that the kernel lacks. A successor does not repeat that.
+    pub(super) fn warn_of_missing(self) {
+        for capability in WANTED.into_iter().filter(|wanted| self.flags & wanted.bits() == 0) {
+            tracing::warn!(?capability, "not supported by the kernel's FUSE");
+        }
     }
 
     /// Returns an INIT request that offers only what was negotiated. With any other capability,
