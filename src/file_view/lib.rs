@@ -10,7 +10,7 @@ pub mod names;
 pub mod permission;
 pub mod suffix;
 
-use znodefs_wire::lock_directory::is_marked;
+use znodefs_wire::lock::directory::is_marked;
 use znodefs_wire::{Acl, Stat};
 
 /// The type of the file that shows a znode.

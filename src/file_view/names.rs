@@ -7,7 +7,7 @@
 
 use super::suffix::is_suffix;
 use znodefs_wire::filter::MARKER_PREFIX;
-use znodefs_wire::lock_directory::HOLDER;
+use znodefs_wire::lock::directory::HOLDER;
 use znodefs_wire::path::is_forbidden;
 
 /// The maximum length of names in bytes (`NAME_MAX`).

@@ -1,5 +1,6 @@
 //! Access control lists: permissions, identities, and the text format of zkCli. No I/O.
 
+pub(crate) mod digest;
 #[doc(hidden)]
 pub mod metadata_entry;
 
@@ -8,8 +9,8 @@ use std::fmt;
 use bytes::{BufMut, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::digest::{DigestAlgorithm, has_hash};
 use crate::jute::{Decoder, Encode, WireError, put_ustring};
+use digest::{DigestAlgorithm, has_hash};
 
 /// A set of permissions (`ZooDefs.Perms`).
 #[derive(

@@ -2,6 +2,8 @@
 //! 4-byte length, where -1 means null. Decoding never panics, and its allocations are bounded by
 //! the length of the frame. No I/O.
 
+pub(crate) mod frame;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// The failure to decode a frame or record.

@@ -11,7 +11,6 @@
 pub mod acl;
 #[doc(hidden)]
 pub mod connect;
-mod digest;
 #[doc(hidden)]
 pub mod digest_md5;
 mod error_code;
@@ -19,12 +18,9 @@ mod error_code;
 pub mod escape;
 #[doc(hidden)]
 pub mod filter;
-mod frame;
 pub mod jute;
 #[doc(hidden)]
 pub mod lock;
-#[doc(hidden)]
-pub mod lock_directory;
 pub mod membership;
 mod op_code;
 pub mod path;
@@ -39,11 +35,11 @@ pub mod zxid;
 #[cfg(test)]
 mod tests;
 
+pub use acl::digest::DigestAlgorithm;
 pub use acl::{Acl, Permissions};
 pub use connect::{ConnectRequest, ConnectResponse};
-pub use digest::DigestAlgorithm;
 pub use error_code::ErrorCode;
-pub use frame::{FRAME_LENGTH_MAX_DEFAULT, put_frame, take_frame};
+pub use jute::frame::{FRAME_LENGTH_MAX_DEFAULT, put_frame, take_frame};
 pub use jute::{Decoder, Encode, WireError};
 pub use op_code::{CreateMode, OpCode};
 pub use path::condition;

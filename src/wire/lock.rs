@@ -1,4 +1,6 @@
-//! A client's place in the queue of a lock. The recipe is in `znodefs-client`.
+//! What clients know of each other's locks. The recipes are in `znodefs-client`.
+
+pub mod directory;
 
 use crate::SessionId;
 

@@ -17,7 +17,7 @@ use znodefs_file_view::metadata::{
 pub use znodefs_file_view::permission::{self, CONFINED};
 use znodefs_file_view::suffix::Suffix;
 use znodefs_wire::acl::metadata_entry::{entry_with, fields_in};
-use znodefs_wire::lock_directory::MARK;
+use znodefs_wire::lock::directory::MARK;
 use znodefs_wire::{Acl, Stat};
 
 use crate::kernel::InodeNo;

@@ -12,7 +12,7 @@ use znodefs_file_view::names::{Cut, Reserved, cut, is_znode_name, split_suffix};
 pub use znodefs_file_view::names::{DATA, OWN_ZNODE, file_name};
 pub use znodefs_file_view::suffix;
 pub use znodefs_wire::filter::MARKER_PREFIX;
-pub use znodefs_wire::lock_directory::HOLDER;
+pub use znodefs_wire::lock::directory::HOLDER;
 
 use crate::naming::suffix::{Suffix, SuffixError};
 

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use znodefs_wire::lock_directory::{VERSION, is_marked};
+use znodefs_wire::lock::directory::{VERSION, is_marked};
 use znodefs_wire::request::CreateRequest;
 use znodefs_wire::{
     Acl, CreateMode, FRAME_LENGTH_MAX_DEFAULT, Request, Response, SessionId, Stat, Zxid, path,

@@ -1,6 +1,6 @@
-//! Asks the servers whether a znode is a [lock directory](crate::wire::lock_directory).
+//! Asks the servers whether a znode is a [lock directory](crate::wire::lock::directory).
 
-pub use crate::wire::lock_directory::{HOLDER, MARK, VERSION, is_marked, may_be_lock_directory};
+pub use crate::wire::lock::directory::{HOLDER, MARK, VERSION, is_marked, may_be_lock_directory};
 use crate::{Acl, Error, ErrorCode, Operations, Stat, path};
 
 /// Returns whether a znode is a lock directory, held or not. Requests its ACL unless it is given,

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use znodefs_wire::lock_directory::may_be_lock_directory;
+use znodefs_wire::lock::directory::may_be_lock_directory;
 use znodefs_wire::{SessionId, Stat, Zxid};
 
 use crate::kernel::HandleNo;

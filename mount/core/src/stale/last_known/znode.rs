@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use znodefs_file_view::is_parent;
-use znodefs_wire::lock_directory::{HOLDER, is_marked, may_be_lock_directory};
+use znodefs_wire::lock::directory::{HOLDER, is_marked, may_be_lock_directory};
 use znodefs_wire::{Acl, ErrorCode, Response, SessionId, Stat, Zxid};
 
 use super::Read;

@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::jute::WireError;
+use super::WireError;
 
 /// The default of `jute.maxbuffer`, the maximum payload length in bytes.
 pub const FRAME_LENGTH_MAX_DEFAULT: usize = 0xf_ffff;
