@@ -88,10 +88,12 @@ signal.sigwait([signal.SIGUSR1]); os.execv("/bin/true", ["true"])'"#;
     let mut program = Background::start(&hung, program);
     program.wait_for("open");
     hung.process().signal(Signal::SIGSTOP);
+    let pid = program.process().pid();
+    let read = |name| std::fs::read(format!("/proc/{pid}/{name}")).unwrap();
+    let line = read("cmdline");
     program.process().signal(Signal::SIGUSR1);
-    // Kernels differ in whether it has the new command line by then.
-    let line = format!("/proc/{}/cmdline", program.process().pid());
-    let has_left = || !std::fs::read(&line).unwrap().starts_with(b"python3");
+    // Some kernels close its files before they replace its command line.
+    let has_left = || read("cmdline") != line || read("wchan") == b"request_wait_answer";
     let is_in_execve = wait_for(LIMIT, || has_left().then_some(())).is_some();
 
     // Not an ancestor, so the mount must search for it.
