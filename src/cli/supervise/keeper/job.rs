@@ -120,12 +120,10 @@ impl Job {
         }
     }
 
-    /// Kills the orphans that have left the job's process group or ignore SIGTERM, with their descendants.
+    /// Kills the orphans that have left the job's process group, with their descendants.
     pub fn kill_daemons(&self) {
         let mut daemons = children(Pid::this());
-        daemons.retain(|&process| {
-            !is_in_group(process, self.group) || ignores(process, Signal::SIGTERM)
-        });
+        daemons.retain(|&process| !is_in_group(process, self.group));
         signal_all(&daemons, Signal::SIGKILL, self.caller);
     }
 }
