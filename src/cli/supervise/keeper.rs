@@ -10,6 +10,7 @@ mod job;
 mod kill_switch;
 mod watchdog;
 
+use std::collections::HashSet;
 use std::io;
 use std::os::fd::{AsFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::process::ExitStatusExt;
@@ -66,8 +67,9 @@ struct Keeper {
     is_killing: bool,
     /// The processes that survive SIGKILL, as last reported.
     unkillable: Vec<Pid>,
-    /// A terminating signal that still has to reach the processes which outlive the command.
-    dismissal: Option<Signal>,
+    /// The last terminating signal, which also ends the processes that outlive the command, and those of
+    /// them that were judged since.
+    dismissal: Option<(Signal, HashSet<Pid>)>,
     kill_daemons_at: Option<Duration>,
 }
 
@@ -178,10 +180,10 @@ impl Keeper {
                     let Ok(signal) = Signal::try_from(number) else { continue };
                     self.job.signal_group(signal);
                     if is_terminating(signal) {
-                        self.dismissal = Some(signal);
+                        self.dismissal = Some((signal, HashSet::new()));
                     }
                 }
-                Order::Interrupted => self.dismissal = Some(Signal::SIGINT),
+                Order::Interrupted => self.dismissal = Some((Signal::SIGINT, HashSet::new())),
                 Order::Kill => self.is_killing = true,
             }
         }
@@ -260,9 +262,9 @@ impl Keeper {
             return self.report_unkillable(unkillable);
         }
         if self.job.status.is_some()
-            && let Some(signal) = self.dismissal.take()
+            && let Some((signal, judged)) = &mut self.dismissal
+            && self.job.terminate_unreached(*signal, judged)
         {
-            self.job.terminate_unreached(signal);
             self.kill_daemons_at.get_or_insert(boot_time() + DAEMON_GRACE);
         }
         if self.kill_daemons_at.is_some_and(|at| at <= boot_time()) {

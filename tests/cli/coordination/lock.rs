@@ -142,6 +142,45 @@ fn signals_are_passed_to_all_processes_under_the_lock(service: &mut Service) {
     service.wait_for_line("got", "int");
 }
 
+/// The wrapper dies at once, and leaves the inner `znode` with a job that is cleaning up.
+fn a_nested_job_finishes_its_cleanup(service: &mut Service) {
+    let job = "trap 'sleep 0.5 && echo cleaned >> got' EXIT; echo ready > got\n\
+               while :; do sleep 0.05; done";
+    std::fs::write(service.path("job"), job).unwrap();
+    let mut holder =
+        service.start("exec znode lock /outer sh -c 'znode lock /inner bash job; true'");
+    service.wait_for_line("got", "ready");
+    holder.signal(Signal::SIGTERM);
+    assert_eq!(holder.wait(SOON).and_then(|status| status.code()), Some(143));
+    assert_eq!(std::fs::read_to_string(service.path("got")).unwrap(), "ready\ncleaned\n");
+}
+
+/// The cleanup takes longer than a daemon gets.
+fn a_job_may_ignore_signals_while_it_cleans_up(service: &mut Service) {
+    let job = "trap 'trap \"\" TERM; sleep 6; echo cleaned >> got; exit' TERM; echo ready > got\n\
+               while :; do sleep 0.05; done";
+    std::fs::write(service.path("job"), job).unwrap();
+    let mut holder =
+        service.start("exec znode lock /l sh -c 'setsid -f sleep 987659; bash job; true'");
+    service.wait_for_line("got", "ready");
+    holder.signal(Signal::SIGTERM);
+    assert_eq!(holder.wait(2 * SOON).and_then(|status| status.code()), Some(143));
+    assert_eq!(std::fs::read_to_string(service.path("got")).unwrap(), "ready\ncleaned\n");
+}
+
+fn a_daemon_is_terminated_once_its_parent_has_ended(service: &mut Service) {
+    let daemon =
+        "trap 'echo term >> got; exit' TERM; echo ready > got; while :; do sleep 0.05; done";
+    std::fs::write(service.path("daemon"), daemon).unwrap();
+    let job = "trap 'sleep 0.3; exit' TERM; setsid bash daemon & while :; do sleep 0.05; done";
+    std::fs::write(service.path("job"), job).unwrap();
+    let mut holder = service.start("exec znode lock /l sh -c 'bash job; true'");
+    service.wait_for_line("got", "ready");
+    holder.signal(Signal::SIGTERM);
+    assert_eq!(holder.wait(SOON).and_then(|status| status.code()), Some(143));
+    assert_eq!(std::fs::read_to_string(service.path("got")).unwrap(), "ready\nterm\n");
+}
+
 fn signals_that_were_ignored_stay_ignored(service: &mut Service) {
     let script = "trap '' HUP; exec znode lock /l sh -c 'echo ready > got; sleep 0.5; kill -HUP $$; \
                   echo alive >> got; exec sleep 1000'";
@@ -291,6 +330,9 @@ on_znoded![|server| &mut super::Service::of(server);
     the_lock_is_held_until_all_child_processes_have_exited,
     a_daemon_keeps_the_lock_as_it_does_with_flock,
     signals_are_passed_to_all_processes_under_the_lock,
+    a_nested_job_finishes_its_cleanup,
+    a_job_may_ignore_signals_while_it_cleans_up,
+    a_daemon_is_terminated_once_its_parent_has_ended,
     signals_that_were_ignored_stay_ignored,
     a_signal_removes_a_waiting_contender_from_the_queue,
     the_command_does_not_outlive_a_killed_znode,

@@ -1,5 +1,6 @@
 //! The processes of a job, as their keeper sees them: forks the first one, and signals all.
 
+use std::collections::HashSet;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::net::UnixStream;
@@ -13,7 +14,7 @@ use nix::unistd::{ForkResult, Pid, fork, getpgid, getppid, setpgid};
 use super::kill_switch::KillSwitch;
 use crate::cli::supervise::fork::exit;
 use crate::cli::supervise::process_tree::{
-    children, descendants, ignores, is_in_group, numbers_in, signal_all,
+    children, descendants, ignores, is_in_group, numbers_in, signal_all, with_descendants,
 };
 use crate::cli::supervise::protocol::{Extent, LateVariables, Plan, Report};
 
@@ -110,14 +111,23 @@ impl Job {
         signal_all(&children(Pid::this()), signal, self.caller)
     }
 
-    /// Sends SIGTERM to the processes that `signal` to the group has not reached: daemons, and those
-    /// that ignore it, as the background jobs of a script do with SIGINT.
-    pub fn terminate_unreached(&self, signal: Signal) {
-        for process in descendants(Pid::this()) {
-            if !is_in_group(process, self.group) || ignores(process, signal) {
-                let _ = kill(process, Signal::SIGTERM).and(kill(process, Signal::SIGCONT));
-            }
+    /// Sends SIGTERM to the orphans that `signal` to the group has not reached, with their descendants:
+    /// daemons, and those that ignore it, as the background jobs of a script do with SIGINT. An orphan
+    /// that it has reached sees to its own children, as a nested `znode` does.
+    ///
+    /// Skips the processes in `judged`, and adds the others. Returns whether it has sent a signal.
+    pub fn terminate_unreached(&self, signal: Signal, judged: &mut HashSet<Pid>) -> bool {
+        let is_unreached =
+            |process: &Pid| !is_in_group(*process, self.group) || ignores(*process, signal);
+        // A PID may be used again.
+        judged.retain(|process| getpgid(Some(*process)).is_ok());
+        let mut orphans = children(Pid::this());
+        orphans.retain(|orphan| judged.insert(*orphan) && is_unreached(orphan));
+        for process in with_descendants(&orphans).into_iter().filter(is_unreached) {
+            judged.insert(process);
+            let _ = kill(process, Signal::SIGTERM).and(kill(process, Signal::SIGCONT));
         }
+        !orphans.is_empty()
     }
 
     /// Kills the orphans that have left the job's process group, with their descendants.
