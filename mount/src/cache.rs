@@ -126,7 +126,7 @@ impl PagedFiles {
     }
 }
 
-/// The page cache [leases](page_cache) of an inode, and the FUSE requests that wait for their end.
+/// The page cache [`Lease`]s of an inode, and the FUSE requests that wait for their end.
 #[derive(Default)]
 pub(crate) struct PagedFile {
     pub state: Mutex<Pages>,
@@ -337,7 +337,7 @@ impl Cache {
         self.task_ready.notify_one();
     }
 
-    /// Waits until a [sweep](view::sweeps) is due.
+    /// Waits until a [sweep](znodefs_mount_core::view::sweeps) is due.
     pub(crate) async fn sweep_due(&self) {
         self.sweep_due.notified().await;
     }

@@ -1,4 +1,4 @@
-//! The locks that programs take through this mount. The [`registry`] records each [`Lock`] with its
+//! The locks that programs take through this mount. The [`Registry`] records each [`Lock`] with its
 //! [`holder`], and [`fences`] stop a holder that has lost its lock. File locks wait in [`queues`].
 //! Start with "Life of a lock" in `mount/README.md`.
 

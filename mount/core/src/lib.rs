@@ -4,6 +4,7 @@
 //! Start with [`view`]. `mount/README.md` shows the layers of the modules.
 
 #![allow(missing_docs, reason = "used only in this repository")]
+#![allow(rustdoc::private_intra_doc_links, reason = "documented with its private items")]
 
 pub mod cache;
 pub mod events;

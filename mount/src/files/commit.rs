@@ -1,4 +1,4 @@
-//! Commits the open files that the [`policy`](super::policy) selects, each with one `setData`.
+//! Commits the open files that the [`policy`](znodefs_mount_core::files::policy) selects, each with one `setData`.
 //!
 //! Commits are not cancel safe: the future owns the changes that it has taken out of the buffer.
 
