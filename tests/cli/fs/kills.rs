@@ -206,7 +206,10 @@ signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1]); print("open", flush=
 signal.sigwait([signal.SIGUSR1]); os.execv("/bin/true", ["true"])"#;
     let mut other = hosts.start_outside(&format!("exec python3 -IS -c '{program}' $M/other"));
     other.wait_for("open");
-    let holder = hosts.hold("");
+    // Before Linux 5.16, a killed process that has the lock's descriptor waits in its close for the
+    // frozen mount, and keeps the local lock that stands for the job.
+    let holder = hosts.start_outside(&format!("exec znode fs flock $M/lock {DETACHED_JOB}"));
+    holder.wait_for("holding");
     let next = hosts.queue_plain();
     let _frozen = hosts.freeze();
     other.process().signal(Signal::SIGUSR1);
