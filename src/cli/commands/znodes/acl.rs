@@ -17,8 +17,8 @@ use crate::cli::tree::rules;
 #[command(after_help = "\
 An entry has the form SCHEME:ID:PERMISSIONS. Permissions: c (create children), d (delete children),
 r (read data and list children), w (set data), a (set the ACL). A znode does not follow changes of
-its parent's ACL. It starts with that ACL only in a private directory, if a mount or znode creates it,
-or if the ensemble has roles. The ID of the scheme digest is USER:HASH, never the password:
+its parent's ACL. It starts with that ACL only in a private directory, if a mount or znode creates
+it, or if the ensemble has roles. The ID of the scheme digest is USER:HASH, never the password:
   printf %s 'USER:PASSWORD' | openssl dgst -sha1 -binary | base64      prints HASH
 
 Examples:
