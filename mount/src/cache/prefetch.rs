@@ -34,7 +34,7 @@ pub(crate) struct Prefetcher {
 
 impl Prefetcher {
     pub(crate) fn new(reader: Reader) -> Arc<Prefetcher> {
-        let walks = Mutex::new(Walks::new());
+        let walks = Mutex::default();
         Arc::new(Prefetcher { reader, walks, trails: Mutex::default(), values_requested: 0.into() })
     }
 

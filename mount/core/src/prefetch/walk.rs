@@ -112,11 +112,10 @@ pub struct Walks {
     review_at: Duration,
 }
 
-impl Walks {
-    pub fn new() -> Walks {
-        let opened = LruCache::unbounded();
+impl Default for Walks {
+    fn default() -> Walks {
         Walks {
-            opened,
+            opened: LruCache::unbounded(),
             walks: Vec::new(),
             orders: Vec::new(),
             last_id: 0,
@@ -124,7 +123,9 @@ impl Walks {
             review_at: Duration::ZERO,
         }
     }
+}
 
+impl Walks {
     /// Records that the mount follows only the directories that programs have accessed.
     pub fn filter_renewed(&mut self) {
         self.unentered = HashSet::new();
@@ -333,12 +334,6 @@ impl Walks {
     }
 }
 
-impl Default for Walks {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -352,7 +347,7 @@ mod tests {
 
     /// Returns the walks after a thread has listed `/top` and opened a directory in it.
     fn descending(opens_top_again: bool) -> Walks {
-        let mut walks = Walks::new();
+        let mut walks = Walks::default();
         open(&mut walks, "/top");
         walks.list("/top");
         assert!(!walks.is_walking(WALKER, "/top/name", NOW), "a listing is not a walk");
@@ -390,7 +385,7 @@ mod tests {
 
     #[test]
     fn other_threads_get_many_directories_only_after_a_correct_guess() {
-        let mut walks = Walks::new();
+        let mut walks = Walks::default();
         open(&mut walks, "/hosts");
         walks.list("/hosts");
         walks.access(ThreadId(1), Need::Directory, "/hosts/1", true, NOW);
