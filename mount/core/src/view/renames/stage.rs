@@ -23,7 +23,7 @@ enum Stage {
 pub(super) enum Transition {
     /// A further watch event fits a rename.
     Recognize(Candidate),
-    /// The transaction has no more events, or one has shown that it is no rename.
+    /// The transaction has no more events, or one has shown that it is not a rename.
     Decide,
     /// Inodes have moved with the rename.
     Move(Moved),
