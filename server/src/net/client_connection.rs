@@ -187,7 +187,7 @@ impl ClientConnection {
             return Err(CloseReason::Replaced);
         }
         let connection = Arc::clone(&self.connection);
-        self.shared.mailbox.push(CoreEvent::Connect { connection, request });
+        pass_to_core(&self.shared, CoreEvent::Connect { connection, request }, 0);
         Ok(true)
     }
 
@@ -569,9 +569,14 @@ fn queue_read(tree: &DataTree, request: RawRequest, outbox: &mut Outbox) {
 fn submit(shared: &SharedState, connection: Arc<Connection>, writes: Vec<WriteRequest>) {
     let count = writes.len();
     shared.metrics.add_outstanding(count as i64);
-    let event = CoreEvent::Requests { connection, writes };
+    pass_to_core(shared, CoreEvent::Requests { connection, writes }, count);
+}
+
+/// Passes an event with this number of requests to the core, which may run on the calling thread. The
+/// caller must not hold a lock.
+fn pass_to_core(shared: &SharedState, event: CoreEvent, requests: usize) {
     // With more requests outstanding, the core saves time by processing many at once.
-    if shared.metrics.outstanding() <= count as u64 {
+    if shared.metrics.outstanding() <= requests as u64 {
         shared.mailbox.deliver(event);
     } else {
         shared.mailbox.push(event);
@@ -620,5 +625,5 @@ pub fn forget(shared: &SharedState, connection: &Arc<Connection>) {
     shared.connections.remove(connection);
     shared.leases.forget(connection.id);
     let connection = Arc::clone(connection);
-    shared.mailbox.push(CoreEvent::Disconnected { connection });
+    pass_to_core(shared, CoreEvent::Disconnected { connection }, 0);
 }

@@ -31,6 +31,10 @@ const GROUP_LENGTH_MAX: usize = 8 << 20;
 /// A disk with slow syncs catches up only in large groups.
 const BACKLOG_GROUP_LENGTH_MAX: usize = 128 << 20;
 
+/// The largest group after which the log thread may run the core itself. After a larger one, the next
+/// appends would wait for that.
+const IDLE_TXNS_MAX: u64 = 4;
+
 /// Maximum disk space for replacing an epoch file, in bytes.
 const EPOCH_FILE_LENGTH: u64 = 4096;
 
@@ -443,8 +447,8 @@ impl LogWorker {
         match self.log.write_and_sync() {
             Ok(durable) => {
                 self.count(txns, start.elapsed());
-                let is_only = txns == 1 && !self.has_work();
-                (self.on_event)(LogEvent::Durable(durable), is_only);
+                let is_idle = txns <= IDLE_TXNS_MAX && !self.has_work();
+                (self.on_event)(LogEvent::Durable(durable), is_idle);
                 // After the event, so that no reply waits for it.
                 self.log.evict_durable();
             }
