@@ -10,7 +10,6 @@ mod job;
 mod kill_switch;
 mod watchdog;
 
-use std::collections::HashSet;
 use std::io;
 use std::os::fd::{AsFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::process::ExitStatusExt;
@@ -30,7 +29,7 @@ use super::channel;
 use super::process_tree::{Waited, describe, wait_for_any};
 use super::protocol::{Extent, Notice, Order, Plan, Report};
 use super::signals::is_terminating;
-use job::Job;
+use job::{Dismissal, Job};
 use watchdog::{Step, Watchdog};
 
 /// Its name lacks "znode", so that `pkill znode` leaves it to end the job.
@@ -67,9 +66,8 @@ struct Keeper {
     is_killing: bool,
     /// The processes that survive SIGKILL, as last reported.
     unkillable: Vec<Pid>,
-    /// The last terminating signal, which also ends the processes that outlive the command, and those of
-    /// them that were judged since.
-    dismissal: Option<(Signal, HashSet<Pid>)>,
+    /// That of the last terminating signal.
+    dismissal: Option<Dismissal>,
     kill_daemons_at: Option<Duration>,
 }
 
@@ -180,10 +178,10 @@ impl Keeper {
                     let Ok(signal) = Signal::try_from(number) else { continue };
                     self.job.signal_group(signal);
                     if is_terminating(signal) {
-                        self.dismissal = Some((signal, HashSet::new()));
+                        self.dismissal = Some(Dismissal::new(self.job.status.map(|_| signal)));
                     }
                 }
-                Order::Interrupted => self.dismissal = Some((Signal::SIGINT, HashSet::new())),
+                Order::Interrupted => self.dismissal = Some(Dismissal::new(Some(Signal::SIGINT))),
                 Order::Kill => self.is_killing = true,
             }
         }
@@ -261,14 +259,12 @@ impl Keeper {
             let unkillable = self.job.signal_all(Signal::SIGKILL);
             return self.report_unkillable(unkillable);
         }
-        if self.job.status.is_some()
-            && let Some((signal, judged)) = &mut self.dismissal
-            && self.job.terminate_unreached(*signal, judged)
-        {
+        let Some(dismissal) = &mut self.dismissal else { return };
+        if self.job.status.is_some() && self.job.terminate_orphans(dismissal) {
             self.kill_daemons_at.get_or_insert(boot_time() + DAEMON_GRACE);
         }
         if self.kill_daemons_at.is_some_and(|at| at <= boot_time()) {
-            self.job.kill_daemons();
+            self.job.kill_daemons(dismissal);
         }
     }
 

@@ -168,6 +168,32 @@ fn a_job_may_ignore_signals_while_it_cleans_up(service: &mut Service) {
     assert_eq!(std::fs::read_to_string(service.path("got")).unwrap(), "ready\ncleaned\n");
 }
 
+fn a_signal_that_ends_a_wrapper_spares_the_job_that_it_does_not_reach(service: &mut Service) {
+    std::fs::write(service.path("job"), "echo ready > $1; sleep 1; echo finished >> $1").unwrap();
+    for (wrapper, signal) in [
+        ("timeout 60 bash job $0; true", Signal::SIGTERM),
+        ("nohup bash job $0; true", Signal::SIGHUP),
+        ("bash job $0 & wait", Signal::SIGINT),
+    ] {
+        let mut holder = service.start(&format!("exec znode lock /l sh -c '{wrapper}' {signal}"));
+        service.wait_for_line(signal.as_str(), "ready");
+        holder.signal(signal);
+        assert!(holder.wait(SOON).is_some(), "{wrapper}");
+        let got = std::fs::read_to_string(service.path(signal.as_str())).unwrap();
+        assert_eq!(got, "ready\nfinished\n", "{wrapper}");
+    }
+}
+
+fn a_signal_after_the_command_ends_all_that_it_has_left(service: &mut Service) {
+    let command = "timeout 1000 sleep 987691 & sleep 987691 & echo $$ > pid";
+    let mut holder = service.start(&format!("exec znode lock /l sh -c '{command}'"));
+    let has_exited = || service.sh("test -s pid && ! test -e /proc/$(cat pid)").code == 0;
+    wait_until("the command has exited", SOON, has_exited);
+    holder.signal(Signal::SIGINT);
+    assert!(holder.wait(SOON).is_some());
+    wait_until_gone("987691");
+}
+
 fn a_daemon_is_terminated_once_its_parent_has_ended(service: &mut Service) {
     let daemon =
         "trap 'echo term >> got; exit' TERM; echo ready > got; while :; do sleep 0.05; done";
@@ -332,6 +358,8 @@ on_znoded![|server| &mut super::Service::of(server);
     signals_are_passed_to_all_processes_under_the_lock,
     a_nested_job_finishes_its_cleanup,
     a_job_may_ignore_signals_while_it_cleans_up,
+    a_signal_that_ends_a_wrapper_spares_the_job_that_it_does_not_reach,
+    a_signal_after_the_command_ends_all_that_it_has_left,
     a_daemon_is_terminated_once_its_parent_has_ended,
     signals_that_were_ignored_stay_ignored,
     a_signal_removes_a_waiting_contender_from_the_queue,

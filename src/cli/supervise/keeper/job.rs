@@ -9,7 +9,7 @@ use std::process::{Command, ExitStatus};
 
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill, killpg};
-use nix::unistd::{ForkResult, Pid, fork, getpgid, getppid, setpgid};
+use nix::unistd::{ForkResult, Pid, fork, getpgid, getppid, getsid, setpgid};
 
 use super::kill_switch::KillSwitch;
 use crate::cli::supervise::fork::exit;
@@ -31,6 +31,24 @@ pub struct Job {
     gate: Option<UnixStream>,
     is_gate_open: bool,
     _kill_switch: Option<KillSwitch>,
+}
+
+/// What a terminating signal means for the processes that outlive the command.
+///
+/// One that arrives while the command runs ends only those that have left the session. The others may
+/// be the job itself, as under timeout(1) or nohup(1). A later one is meant for those that are left, and
+/// so is Ctrl-C. It ends all that it does not reach: they are in another process group, or ignore it.
+pub struct Dismissal {
+    /// The signal, if it is meant for all processes that are left.
+    for_all: Option<Signal>,
+    /// The processes that were terminated or spared since.
+    judged: HashSet<Pid>,
+}
+
+impl Dismissal {
+    pub fn new(for_all: Option<Signal>) -> Dismissal {
+        Dismissal { for_all, judged: HashSet::new() }
+    }
 }
 
 impl Job {
@@ -111,29 +129,37 @@ impl Job {
         signal_all(&children(Pid::this()), signal, self.caller)
     }
 
-    /// Sends SIGTERM to the orphans that `signal` to the group has not reached, with their descendants:
-    /// daemons, and those that ignore it, as the background jobs of a script do with SIGINT. An orphan
-    /// that it has reached sees to its own children, as a nested `znode` does.
-    ///
-    /// Skips the processes in `judged`, and adds the others. Returns whether it has sent a signal.
-    pub fn terminate_unreached(&self, signal: Signal, judged: &mut HashSet<Pid>) -> bool {
-        let is_unreached =
-            |process: &Pid| !is_in_group(*process, self.group) || ignores(*process, signal);
+    fn is_daemon(&self, process: Pid, dismissal: &Dismissal) -> bool {
+        match dismissal.for_all {
+            Some(_) => !is_in_group(process, self.group),
+            None => getsid(Some(process)) != getsid(None),
+        }
+    }
+
+    /// Sends SIGTERM to the new orphans that a dismissal ends, with their descendants. Any other orphan
+    /// sees to its own children, as a nested `znode` does. Returns whether it has sent a signal.
+    pub fn terminate_orphans(&self, dismissal: &mut Dismissal) -> bool {
+        let mut judged = std::mem::take(&mut dismissal.judged);
+        let is_dismissed = |process: &Pid| {
+            self.is_daemon(*process, dismissal)
+                || dismissal.for_all.is_some_and(|signal| ignores(*process, signal))
+        };
         // A PID may be used again.
         judged.retain(|process| getpgid(Some(*process)).is_ok());
         let mut orphans = children(Pid::this());
-        orphans.retain(|orphan| judged.insert(*orphan) && is_unreached(orphan));
-        for process in with_descendants(&orphans).into_iter().filter(is_unreached) {
+        orphans.retain(|orphan| judged.insert(*orphan) && is_dismissed(orphan));
+        for process in with_descendants(&orphans).into_iter().filter(is_dismissed) {
             judged.insert(process);
             let _ = kill(process, Signal::SIGTERM).and(kill(process, Signal::SIGCONT));
         }
+        dismissal.judged = judged;
         !orphans.is_empty()
     }
 
-    /// Kills the orphans that have left the job's process group, with their descendants.
-    pub fn kill_daemons(&self) {
+    /// Kills the orphans that are daemons, with their descendants.
+    pub fn kill_daemons(&self, dismissal: &Dismissal) {
         let mut daemons = children(Pid::this());
-        daemons.retain(|&process| !is_in_group(process, self.group));
+        daemons.retain(|&process| self.is_daemon(process, dismissal));
         signal_all(&daemons, Signal::SIGKILL, self.caller);
     }
 }
