@@ -194,6 +194,18 @@ fn a_signal_after_the_command_ends_all_that_it_has_left(service: &mut Service) {
     wait_until_gone("987691");
 }
 
+/// When a terminal closes, both the shell and the kernel send SIGHUP.
+fn nohup_protects_a_job_after_the_command_has_exited(service: &mut Service) {
+    let job = "while test -e /proc/$1; do sleep 0.05; done\n\
+               echo ready > got; sleep 1; echo finished >> got";
+    std::fs::write(service.path("job"), job).unwrap();
+    let mut holder = service.start("exec znode lock /l sh -c 'nohup bash job $$ &'");
+    service.wait_for_line("got", "ready");
+    holder.signal(Signal::SIGHUP);
+    assert!(holder.wait(SOON).is_some());
+    assert_eq!(std::fs::read_to_string(service.path("got")).unwrap(), "ready\nfinished\n");
+}
+
 fn a_daemon_is_terminated_once_its_parent_has_ended(service: &mut Service) {
     let daemon =
         "trap 'echo term >> got; exit' TERM; echo ready > got; while :; do sleep 0.05; done";
@@ -360,6 +372,7 @@ on_znoded![|server| &mut super::Service::of(server);
     a_job_may_ignore_signals_while_it_cleans_up,
     a_signal_that_ends_a_wrapper_spares_the_job_that_it_does_not_reach,
     a_signal_after_the_command_ends_all_that_it_has_left,
+    nohup_protects_a_job_after_the_command_has_exited,
     a_daemon_is_terminated_once_its_parent_has_ended,
     signals_that_were_ignored_stay_ignored,
     a_signal_removes_a_waiting_contender_from_the_queue,

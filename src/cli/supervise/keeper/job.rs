@@ -18,6 +18,9 @@ use crate::cli::supervise::process_tree::{
 };
 use crate::cli::supervise::protocol::{Extent, LateVariables, Plan, Report};
 
+/// A shell makes its background jobs ignore these. A process that ignores another signal has chosen to.
+const IGNORED_IN_BACKGROUND: [Signal; 2] = [Signal::SIGINT, Signal::SIGQUIT];
+
 pub struct Job {
     /// The PID of the first process, and its process group.
     pub group: Pid,
@@ -37,7 +40,7 @@ pub struct Job {
 ///
 /// One that arrives while the command runs ends only those that have left the session. The others may
 /// be the job itself, as under timeout(1) or nohup(1). A later one is meant for those that are left, and
-/// so is Ctrl-C. It ends all that it does not reach: they are in another process group, or ignore it.
+/// so is Ctrl-C. It also ends those in another process group, and the background jobs that ignore it.
 pub struct Dismissal {
     /// The signal, if it is meant for all processes that are left.
     for_all: Option<Signal>,
@@ -140,9 +143,9 @@ impl Job {
     /// sees to its own children, as a nested `znode` does. Returns whether it has sent a signal.
     pub fn terminate_orphans(&self, dismissal: &mut Dismissal) -> bool {
         let mut judged = std::mem::take(&mut dismissal.judged);
+        let key = dismissal.for_all.filter(|signal| IGNORED_IN_BACKGROUND.contains(signal));
         let is_dismissed = |process: &Pid| {
-            self.is_daemon(*process, dismissal)
-                || dismissal.for_all.is_some_and(|signal| ignores(*process, signal))
+            self.is_daemon(*process, dismissal) || key.is_some_and(|key| ignores(*process, key))
         };
         // A PID may be used again.
         judged.retain(|process| getpgid(Some(*process)).is_ok());
