@@ -254,6 +254,7 @@ async fn simulate(settings: Settings, idle: Idle) -> Outcome {
     scripts::failed_calls::run(&world, &idle, &mounts).await;
     scripts::killed_changes::run(&world, &idle, &mounts).await;
     scripts::callers::run(&world, &idle, &mounts).await;
+    scripts::old_names::run(&world, &idle, &mounts).await;
     world.outcome(&mounts)
 }
 

@@ -84,12 +84,6 @@ listed! {
 }
 
 impl Mutation {
-    /// Returns the number that is added to each seed of the search. Few seeds have the race that
-    /// `UseLostNames` needs: if none is found, search a longer range and begin nearer to its result.
-    pub fn seed_offset(self) -> u64 {
-        if self == Mutation::UseLostNames { 100 } else { 0 }
-    }
-
     /// Returns the level that must catch it.
     pub fn level(self) -> Level {
         use Mutation::*;

@@ -32,7 +32,6 @@ pub fn prove(seeds: &Range<u64>) -> bool {
     let mut is_missed = false;
     for &mutation in Mutation::ALL {
         let level = mutation.level();
-        let seeds = seeds.start + mutation.seed_offset()..seeds.end + mutation.seed_offset();
         let caught = seeds.clone().find_map(|seed| {
             let violation = run(level, seed, Some(mutation), Detail::Nothing).violation?;
             let is_sound = run(level, seed, None, Detail::Nothing).violation.is_none();

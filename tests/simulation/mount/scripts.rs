@@ -7,6 +7,7 @@ pub mod exits;
 pub mod failed_calls;
 pub mod killed_changes;
 mod lock_files;
+pub mod old_names;
 pub mod outputs;
 
 use std::sync::Arc;
