@@ -29,7 +29,7 @@ use super::channel;
 use super::process_tree::{Waited, describe, wait_for_any};
 use super::protocol::{Extent, Notice, Order, Plan, Report};
 use super::signals::is_terminating;
-use job::{Dismissal, Job};
+use job::Job;
 use watchdog::{Step, Watchdog};
 
 /// Its name lacks "znode", so that `pkill znode` leaves it to end the job.
@@ -37,8 +37,10 @@ pub const KEEPER: Helper = Helper { title: "job-keeper", name: c"job-keeper" };
 
 /// The time between attempts to kill the remaining processes.
 const KILL_INTERVAL: Duration = Duration::from_millis(20);
-/// The time between SIGTERM and SIGKILL for daemons, after a signal has ended the command.
+/// The time between SIGTERM and SIGKILL for daemons.
 const DAEMON_GRACE: Duration = Duration::from_secs(5);
+/// The time between checks whether only daemons are left. No event tells that a process has become one.
+const DAEMON_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest sleep, if nothing is due.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -51,6 +53,18 @@ const PASSED_UP: [Signal; 6] = [
     Signal::SIGUSR1,
     Signal::SIGUSR2,
 ];
+
+/// What becomes of the daemons of a job. They may serve its other processes, so they end last.
+#[derive(Clone, Copy)]
+enum Daemons {
+    /// They keep the lock for as long as they run.
+    Awaited,
+    /// A terminating signal has arrived. They get SIGTERM once nothing else is left.
+    Dismissed,
+    Terminated {
+        kill_at: Duration,
+    },
+}
 
 struct Keeper {
     job: Job,
@@ -66,9 +80,7 @@ struct Keeper {
     is_killing: bool,
     /// The processes that survive SIGKILL, as last reported.
     unkillable: Vec<Pid>,
-    /// That of the last terminating signal.
-    dismissal: Option<Dismissal>,
-    kill_daemons_at: Option<Duration>,
+    daemons: Daemons,
 }
 
 /// Runs in a [`fork`](super::fork) of `znode`.
@@ -112,8 +124,7 @@ impl Keeper {
             watchdog: None,
             is_killing: false,
             unkillable: Vec::new(),
-            dismissal: None,
-            kill_daemons_at: None,
+            daemons: Daemons::Awaited,
         })
     }
 
@@ -175,13 +186,11 @@ impl Keeper {
                     }
                 }
                 Order::Signal(number) => {
-                    let Ok(signal) = Signal::try_from(number) else { continue };
-                    self.job.signal_group(signal);
-                    if is_terminating(signal) {
-                        self.dismissal = Some(Dismissal::new(self.job.status.map(|_| signal)));
+                    if let Ok(signal) = Signal::try_from(number) {
+                        self.pass_signal_down(signal);
                     }
                 }
-                Order::Interrupted => self.dismissal = Some(Dismissal::new(Some(Signal::SIGINT))),
+                Order::Interrupted => self.dismiss_daemons(),
                 Order::Kill => self.is_killing = true,
             }
         }
@@ -194,6 +203,24 @@ impl Keeper {
             // The kernel sends the death signal.
             None if self.job.has_begun() => super::fork::exit(),
             None => self.is_killing = true,
+        }
+    }
+
+    /// While the command runs, a signal is meant for it, and the real job may be out of its reach on
+    /// purpose, as under nohup(1). Afterwards it can only be meant for the processes that are left.
+    fn pass_signal_down(&mut self, signal: Signal) {
+        if is_terminating(signal) {
+            self.dismiss_daemons();
+            if self.job.status.is_some() {
+                self.job.terminate_unreached(signal);
+            }
+        }
+        self.job.signal_group(signal);
+    }
+
+    fn dismiss_daemons(&mut self) {
+        if matches!(self.daemons, Daemons::Awaited) {
+            self.daemons = Daemons::Dismissed;
         }
     }
 
@@ -242,9 +269,7 @@ impl Keeper {
             None => {}
             Some(Step::Start) => self.job.start(),
             Some(Step::Terminate(message)) => {
-                self.job.signal_all(Signal::SIGTERM);
-                // A stopped process handles SIGTERM only after it is continued.
-                self.job.signal_all(Signal::SIGCONT);
+                self.job.terminate_all();
                 self.report(&Report::Losing(message));
             }
             Some(Step::Kill(message)) => {
@@ -259,12 +284,15 @@ impl Keeper {
             let unkillable = self.job.signal_all(Signal::SIGKILL);
             return self.report_unkillable(unkillable);
         }
-        let Some(dismissal) = &mut self.dismissal else { return };
-        if self.job.status.is_some() && self.job.terminate_orphans(dismissal) {
-            self.kill_daemons_at.get_or_insert(boot_time() + DAEMON_GRACE);
-        }
-        if self.kill_daemons_at.is_some_and(|at| at <= boot_time()) {
-            self.job.kill_daemons(dismissal);
+        match self.daemons {
+            Daemons::Dismissed if self.job.has_only_daemons() => {
+                self.job.terminate_all();
+                self.daemons = Daemons::Terminated { kill_at: boot_time() + DAEMON_GRACE };
+            }
+            Daemons::Terminated { kill_at } if kill_at <= boot_time() => {
+                self.job.signal_all(Signal::SIGKILL);
+            }
+            Daemons::Awaited | Daemons::Dismissed | Daemons::Terminated { .. } => {}
         }
     }
 
@@ -289,7 +317,11 @@ impl Keeper {
         let due = [
             self.watchdog.as_ref().and_then(Watchdog::due),
             self.is_killing.then_some(again),
-            self.kill_daemons_at.map(|at| at.max(again)),
+            match self.daemons {
+                Daemons::Awaited => None,
+                Daemons::Dismissed => self.job.status.map(|_| now + DAEMON_INTERVAL),
+                Daemons::Terminated { kill_at } => Some(kill_at.max(again)),
+            },
         ];
         let due = due.into_iter().flatten().min().unwrap_or(now + IDLE_INTERVAL);
         // Cannot fail with a valid time. It also clears an earlier expiry.

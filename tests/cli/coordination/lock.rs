@@ -219,6 +219,31 @@ fn a_daemon_is_terminated_once_its_parent_has_ended(service: &mut Service) {
     assert_eq!(std::fs::read_to_string(service.path("got")).unwrap(), "ready\nterm\n");
 }
 
+fn a_process_that_becomes_a_daemon_after_the_signal_is_terminated(service: &mut Service) {
+    let job = "trap 'sleep 0.3; exec setsid sleep 987692' TERM; echo ready > got\n\
+               while :; do sleep 0.05; done";
+    std::fs::write(service.path("job"), job).unwrap();
+    let mut holder = service.start("exec znode lock /l sh -c 'bash job; true'");
+    service.wait_for_line("got", "ready");
+    holder.signal(Signal::SIGTERM);
+    assert_eq!(holder.wait(SOON).and_then(|status| status.code()), Some(143));
+    wait_until_gone("987692");
+}
+
+fn a_daemon_serves_the_cleanup_of_its_job(service: &mut Service) {
+    let daemon =
+        "trap 'echo term >> got; exit' TERM; echo ready > got; while :; do sleep 0.05; done";
+    std::fs::write(service.path("daemon"), daemon).unwrap();
+    let job = "trap 'sleep 1; echo cleaned >> got; exit' TERM; setsid -f bash daemon\n\
+               while :; do sleep 0.05; done";
+    std::fs::write(service.path("job"), job).unwrap();
+    let mut holder = service.start("exec znode lock /l sh -c 'bash job; true'");
+    service.wait_for_line("got", "ready");
+    holder.signal(Signal::SIGTERM);
+    assert_eq!(holder.wait(SOON).and_then(|status| status.code()), Some(143));
+    assert_eq!(std::fs::read_to_string(service.path("got")).unwrap(), "ready\ncleaned\nterm\n");
+}
+
 fn signals_that_were_ignored_stay_ignored(service: &mut Service) {
     let script = "trap '' HUP; exec znode lock /l sh -c 'echo ready > got; sleep 0.5; kill -HUP $$; \
                   echo alive >> got; exec sleep 1000'";
@@ -374,6 +399,8 @@ on_znoded![|server| &mut super::Service::of(server);
     a_signal_after_the_command_ends_all_that_it_has_left,
     nohup_protects_a_job_after_the_command_has_exited,
     a_daemon_is_terminated_once_its_parent_has_ended,
+    a_process_that_becomes_a_daemon_after_the_signal_is_terminated,
+    a_daemon_serves_the_cleanup_of_its_job,
     signals_that_were_ignored_stay_ignored,
     a_signal_removes_a_waiting_contender_from_the_queue,
     the_command_does_not_outlive_a_killed_znode,

@@ -144,6 +144,18 @@ def daemon(terminal):
     assert terminal.text.count("waiting for process") == 1, terminal.text
 
 
+def background(terminal):
+    """As without znode, the first Ctrl-C spares a background job."""
+    terminal.run("""znode lock /l sh -c '(echo r""unning; exec sleep 1000) & wait'""")
+    terminal.expect("running")
+    terminal.type("\x03")
+    terminal.expect("waiting for process")
+    terminal.type("\x03")
+    terminal.expect("prompt> ")
+    terminal.run("znode lock -n /l echo fr''ee")
+    terminal.expect("free")
+
+
 def long_stop(terminal):
     terminal.run("znode lock /l sh -c 'echo r''unning; read -r line; echo \"got <$line>\"'")
     terminal.expect("running")
@@ -159,7 +171,7 @@ def long_stop(terminal):
 
 
 terminal = Terminal()
-STEPS = [reads, interrupt, stop, pipeline, watch, caught, watch_caught, daemon, long_stop]
+STEPS = [reads, interrupt, stop, pipeline, watch, caught, watch_caught, daemon, background, long_stop]
 {step.__name__: step for step in STEPS}[sys.argv[1]](terminal)
 os.close(terminal.fd)
 os.waitpid(terminal.pid, 0)

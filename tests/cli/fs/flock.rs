@@ -165,6 +165,12 @@ fn a_caught_interrupt_key_ends_the_script_the_watch_and_the_wait_for_a_daemon() 
 }
 
 #[test]
+fn a_second_interrupt_key_ends_a_background_job() {
+    let server = Znoded::start();
+    drive_terminal(&Hosts::of(&server.address(), "soft"), &["background"]);
+}
+
+#[test]
 fn a_job_goes_on_after_a_long_stop() {
     let server = Znoded::start();
     drive_terminal(&Hosts::of(&server.address(), SHORT_SESSION), &["long_stop"]);

@@ -1,6 +1,5 @@
 //! The processes of a job, as their keeper sees them: forks the first one, and signals all.
 
-use std::collections::HashSet;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::net::UnixStream;
@@ -14,12 +13,14 @@ use nix::unistd::{ForkResult, Pid, fork, getpgid, getppid, getsid, setpgid};
 use super::kill_switch::KillSwitch;
 use crate::cli::supervise::fork::exit;
 use crate::cli::supervise::process_tree::{
-    children, descendants, ignores, is_in_group, numbers_in, signal_all, with_descendants,
+    children, descendants, ignores, is_in_group, numbers_in, signal_all,
 };
 use crate::cli::supervise::protocol::{Extent, LateVariables, Plan, Report};
 
 /// A shell makes its background jobs ignore these. A process that ignores another signal has chosen to.
 const IGNORED_IN_BACKGROUND: [Signal; 2] = [Signal::SIGINT, Signal::SIGQUIT];
+/// A stopped process handles SIGTERM only after it is continued.
+const TERMINATION: [Signal; 2] = [Signal::SIGTERM, Signal::SIGCONT];
 
 pub struct Job {
     /// The PID of the first process, and its process group.
@@ -34,24 +35,6 @@ pub struct Job {
     gate: Option<UnixStream>,
     is_gate_open: bool,
     _kill_switch: Option<KillSwitch>,
-}
-
-/// What a terminating signal means for the processes that outlive the command.
-///
-/// One that arrives while the command runs ends only those that have left the session. The others may
-/// be the job itself, as under timeout(1) or nohup(1). A later one is meant for those that are left, and
-/// so is Ctrl-C. It also ends those in another process group, and the background jobs that ignore it.
-pub struct Dismissal {
-    /// The signal, if it is meant for all processes that are left.
-    for_all: Option<Signal>,
-    /// The processes that were terminated or spared since.
-    judged: HashSet<Pid>,
-}
-
-impl Dismissal {
-    pub fn new(for_all: Option<Signal>) -> Dismissal {
-        Dismissal { for_all, judged: HashSet::new() }
-    }
 }
 
 impl Job {
@@ -132,39 +115,40 @@ impl Job {
         signal_all(&children(Pid::this()), signal, self.caller)
     }
 
-    fn is_daemon(&self, process: Pid, dismissal: &Dismissal) -> bool {
-        match dismissal.for_all {
-            Some(_) => !is_in_group(process, self.group),
-            None => getsid(Some(process)) != getsid(None),
+    pub fn terminate_all(&self) {
+        for signal in TERMINATION {
+            self.signal_all(signal);
         }
     }
 
-    /// Sends SIGTERM to the new orphans that a dismissal ends, with their descendants. Any other orphan
-    /// sees to its own children, as a nested `znode` does. Returns whether it has sent a signal.
-    pub fn terminate_orphans(&self, dismissal: &mut Dismissal) -> bool {
-        let mut judged = std::mem::take(&mut dismissal.judged);
-        let key = dismissal.for_all.filter(|signal| IGNORED_IN_BACKGROUND.contains(signal));
-        let is_dismissed = |process: &Pid| {
-            self.is_daemon(*process, dismissal) || key.is_some_and(|key| ignores(*process, key))
-        };
-        // A PID may be used again.
-        judged.retain(|process| getpgid(Some(*process)).is_ok());
-        let mut orphans = children(Pid::this());
-        orphans.retain(|orphan| judged.insert(*orphan) && is_dismissed(orphan));
-        for process in with_descendants(&orphans).into_iter().filter(is_dismissed) {
-            judged.insert(process);
-            let _ = kill(process, Signal::SIGTERM).and(kill(process, Signal::SIGCONT));
+    /// Sends SIGTERM to the processes that `signal` to the job's group would miss: its background jobs, and
+    /// the orphans in other groups, as under timeout(1). Daemons are left alone.
+    pub fn terminate_unreached(&self, signal: Signal) {
+        let mut background = descendants(Pid::this());
+        background.retain(|&process| {
+            IGNORED_IN_BACKGROUND.contains(&signal)
+                && is_in_group(process, self.group)
+                && ignores(process, signal)
+        });
+        let mut outside = children(Pid::this());
+        outside.retain(|&orphan| !is_in_group(orphan, self.group) && !is_daemon(orphan));
+
+        for signal in TERMINATION {
+            for process in &background {
+                let _ = kill(*process, signal);
+            }
+            signal_all(&outside, signal, self.caller);
         }
-        dismissal.judged = judged;
-        !orphans.is_empty()
     }
 
-    /// Kills the orphans that are daemons, with their descendants.
-    pub fn kill_daemons(&self, dismissal: &Dismissal) {
-        let mut daemons = children(Pid::this());
-        daemons.retain(|&process| self.is_daemon(process, dismissal));
-        signal_all(&daemons, Signal::SIGKILL, self.caller);
+    pub fn has_only_daemons(&self) -> bool {
+        self.status.is_some() && children(Pid::this()).into_iter().all(is_daemon)
     }
+}
+
+/// A daemon is a process that has left the session.
+fn is_daemon(process: Pid) -> bool {
+    getsid(Some(process)) != getsid(None)
 }
 
 /// The life of the first process, up to its program.
