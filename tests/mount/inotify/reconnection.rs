@@ -168,6 +168,31 @@ fn changes_are_reported_after_the_session_was_lost() {
 }
 
 #[test]
+fn a_deletion_has_the_old_type_although_a_program_has_seen_the_successor() {
+    let mounts = CutOff::new(Znoded::start(), "20s");
+    mounts.there.sh("mkdir -p d/was-directory; echo 1 > d/was-file").ok();
+    let watching = Inotifywait::without_subdirectories(&mounts.here.join("d"));
+    mounts.here.sh("ls -l d").ok();
+    mounts.cut();
+    let reader = "exec 3< d/new 4< d/was-directory 5< d/was-file; echo opened
+        until test -e d/read; do sleep 0.05; done; cat <&4; echo done";
+    let reader = Background::start(&mounts.here, reader);
+    let turn = "cd d; rm -r was-*; echo successor > was-directory; mkdir was-file; touch new";
+    mounts.there.sh(turn).ok();
+    // The comparison needs more round trips than the reader.
+    mounts.proxy.delay(Duration::from_millis(50));
+    mounts.mend();
+    reader.wait_for("opened");
+    watching.wait_for("CREATE was-directory");
+    let mut events = watching.wait_for("CREATE,ISDIR was-file");
+    events.retain(|event| event.starts_with("DELETE"));
+    events.sort();
+    assert_eq!(events, ["DELETE was-file", "DELETE,ISDIR was-directory"]);
+    mounts.there.sh("touch d/read").ok();
+    reader.wait_for("successor");
+}
+
+#[test]
 fn changes_of_open_files_during_an_outage_are_reported() {
     let mounts = CutOff::new(Znoded::start(), "20s");
     mounts.there.sh("echo 1 > changed; echo 1 > deleted; echo 1 > same").ok();

@@ -179,6 +179,7 @@ impl<'a> Case<'a> {
             Difference::Replaced if !self.remote.was_there && is_other_file(child, inode, now) => {
                 Difference::OtherFile
             }
+            Difference::Replaced if was_directory(child, inode, now) => Difference::WasDirectory,
             difference => difference,
         }
     }
@@ -325,4 +326,12 @@ fn is_other_file(child: Option<Child>, inode: Option<&Inode>, now: &Znode) -> bo
         && now.is_persistent()
         && child.is_some_and(|child| child.kind != AnnouncedKind::Directory)
         && inode.is_none_or(|inode| inode.shape == shape && inode.znode.is_persistent())
+}
+
+/// Returns whether a directory is announced, although the kernel holds the file that has replaced it.
+fn was_directory(child: Option<Child>, inode: Option<&Inode>, now: &Znode) -> bool {
+    let shape = now.shape(None);
+    shape.is_leaf()
+        && child.is_some_and(|child| child.kind == AnnouncedKind::Directory)
+        && inode.is_some_and(|inode| inode.czxid() == now.stat.czxid && inode.shape == shape)
 }

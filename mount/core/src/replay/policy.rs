@@ -25,6 +25,7 @@
 //! | Compared | `difference: Value` | Modify |
 //! | Compared | `difference: Nothing` | |
 //! | Compared | `held: Directory` | RemoveEarlier, Create |
+//! | Compared | `difference: WasDirectory` | RemoveEarlier, Create |
 //! | Compared | `difference: Type` | Hide, Create |
 //! | Compared | `difference: Replaced`, `held: File` | Hide, Create |
 //! | Compared | `difference: Replaced` | Remove, Create |
@@ -158,6 +159,9 @@ pub enum Difference {
     /// A persistent file has replaced another. No deletion is replayed: watchers would take it for
     /// the end of the file, and a rename onto the file would not have raised one.
     OtherFile,
+    /// A file has replaced a directory, and the kernel already holds the file. Removing that inode
+    /// would raise an `IN_DELETE` without `IN_ISDIR`.
+    WasDirectory,
 }
 
 /// What to replay, after any removal, for a znode that later changes have deleted.
@@ -187,8 +191,8 @@ pub enum Step {
     /// Removes the dentry of a znode that still exists. The inode stays live, so that its open
     /// files can commit.
     Hide,
-    /// Reports the removal of an earlier znode at the path, and leaves the inode of the present
-    /// directory alone.
+    /// Reports the removal of an earlier znode at the path, and leaves the inode of the present one
+    /// alone.
     RemoveEarlier,
     /// Calls rename(2). In a rename, `Remove` applies to the source, and `Create` and `Modify` to
     /// the target.
@@ -219,7 +223,8 @@ pub fn decide(state: State) -> &'static [Step] {
             (_, _, Change::Nothing) => &[],
         },
         State::Compared { held, difference } => match (held, difference) {
-            (Holds::Directory, Difference::Type | Difference::Replaced) => &[RemoveEarlier, Create],
+            (Holds::Directory, Difference::Type | Difference::Replaced)
+            | (_, Difference::WasDirectory) => &[RemoveEarlier, Create],
             (Holds::File, Difference::Replaced) | (_, Difference::Type) => &[Hide, Create],
             (_, Difference::Replaced) => &[Remove, Create],
             (_, Difference::New | Difference::OtherFile) => &[Create],
@@ -255,7 +260,7 @@ mod tests {
     use super::*;
 
     fn every_state() -> Vec<State> {
-        use Difference::{New, OtherFile, Replaced, Type};
+        use Difference::{New, Nothing, OtherFile, Replaced, Type, Value, WasDirectory};
         use NameEvent::{Created, Deleted, Recreated, Suffixed};
         let mut states = Vec::new();
         for known in [Known::No, Known::Maybe, Known::Yes, Known::LaterZnode] {
@@ -269,8 +274,7 @@ mod tests {
                 let changes = [Change::Nothing, Change::Value, Change::FirstChild];
                 states.extend(changes.map(|change| State::Present { held, event, change }));
             }
-            let differences =
-                [Difference::Nothing, Difference::Value, New, Type, Replaced, OtherFile];
+            let differences = [Nothing, Value, New, Type, Replaced, OtherFile, WasDirectory];
             states.extend(differences.map(|difference| State::Compared { held, difference }));
         }
         for then in [Then::Nothing, Then::Created, Then::Written] {
