@@ -206,14 +206,14 @@ impl Keeper {
         }
     }
 
-    /// While the command runs, a signal is meant for it, and the real job may be out of its reach on
-    /// purpose, as under nohup(1). Afterwards it can only be meant for the processes that are left.
+    /// Once the command has exited, a key means the processes that are left. SIGTERM and SIGHUP may not:
+    /// systemd and a closing terminal send them twice, and the first may have ended a mere wrapper.
     fn pass_signal_down(&mut self, signal: Signal) {
         if is_terminating(signal) {
             self.dismiss_daemons();
-            if self.job.status.is_some() {
-                self.job.terminate_unreached(signal);
-            }
+        }
+        if self.job.status.is_some() && matches!(signal, Signal::SIGINT | Signal::SIGQUIT) {
+            self.job.terminate_unreached(signal);
         }
         self.job.signal_group(signal);
     }

@@ -184,7 +184,7 @@ fn a_signal_that_ends_a_wrapper_spares_the_job_that_it_does_not_reach(service: &
     }
 }
 
-fn a_signal_after_the_command_ends_all_that_it_has_left(service: &mut Service) {
+fn an_interrupt_after_the_command_ends_all_that_it_has_left(service: &mut Service) {
     let command = "timeout 1000 sleep 987691 & sleep 987691 & echo $$ > pid";
     let mut holder = service.start(&format!("exec znode lock /l sh -c '{command}'"));
     let has_exited = || service.sh("test -s pid && ! test -e /proc/$(cat pid)").code == 0;
@@ -194,16 +194,26 @@ fn a_signal_after_the_command_ends_all_that_it_has_left(service: &mut Service) {
     wait_until_gone("987691");
 }
 
-/// When a terminal closes, both the shell and the kernel send SIGHUP.
-fn nohup_protects_a_job_after_the_command_has_exited(service: &mut Service) {
+/// A closing terminal and systemd send these signals twice, and the first may end the command.
+fn a_hangup_or_termination_after_the_command_spares_the_job_that_it_does_not_reach(
+    service: &mut Service,
+) {
     let job = "while test -e /proc/$1; do sleep 0.05; done\n\
-               echo ready > got; sleep 1; echo finished >> got";
+               echo ready > $2; sleep 1; echo finished >> $2";
     std::fs::write(service.path("job"), job).unwrap();
-    let mut holder = service.start("exec znode lock /l sh -c 'nohup bash job $$ &'");
-    service.wait_for_line("got", "ready");
-    holder.signal(Signal::SIGHUP);
-    assert!(holder.wait(SOON).is_some());
-    assert_eq!(std::fs::read_to_string(service.path("got")).unwrap(), "ready\nfinished\n");
+    for (log, wrapper, signal) in [
+        ("a", "nohup", Signal::SIGHUP),
+        ("b", "nohup timeout 60", Signal::SIGHUP),
+        ("c", "timeout 60", Signal::SIGTERM),
+    ] {
+        let script = format!("exec znode lock /l sh -c '{wrapper} bash job $$ {log} &'");
+        let mut holder = service.start(&script);
+        service.wait_for_line(log, "ready");
+        holder.signal(signal);
+        assert!(holder.wait(SOON).is_some(), "{wrapper}");
+        let got = std::fs::read_to_string(service.path(log)).unwrap();
+        assert_eq!(got, "ready\nfinished\n", "{wrapper}");
+    }
 }
 
 fn a_daemon_is_terminated_once_its_parent_has_ended(service: &mut Service) {
@@ -396,8 +406,8 @@ on_znoded![|server| &mut super::Service::of(server);
     a_nested_job_finishes_its_cleanup,
     a_job_may_ignore_signals_while_it_cleans_up,
     a_signal_that_ends_a_wrapper_spares_the_job_that_it_does_not_reach,
-    a_signal_after_the_command_ends_all_that_it_has_left,
-    nohup_protects_a_job_after_the_command_has_exited,
+    an_interrupt_after_the_command_ends_all_that_it_has_left,
+    a_hangup_or_termination_after_the_command_spares_the_job_that_it_does_not_reach,
     a_daemon_is_terminated_once_its_parent_has_ended,
     a_process_that_becomes_a_daemon_after_the_signal_is_terminated,
     a_daemon_serves_the_cleanup_of_its_job,

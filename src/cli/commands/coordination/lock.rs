@@ -25,10 +25,11 @@ use crate::cli::supervise::signals::{self, Signals};
 ///
 /// The command runs in its own process group, with the terminal if there is one. INT, TERM, HUP,
 /// QUIT, USR1, USR2, WINCH and TSTP are passed on to it. The lock is released after the command and
-/// everything it started, including daemons, have exited; with -o, as soon as the command itself
-/// has. After INT, TERM, HUP or QUIT, daemons get SIGTERM once nothing else is left, and SIGKILL 5 s
-/// later. If the command has already exited, such a signal also sends SIGTERM to its background
-/// jobs, and to those under timeout(1). Ctrl-C also reaches the calling script.
+/// everything it started have exited; with -o, as soon as the command itself has. That includes
+/// daemons, which have left the session. If INT, TERM, HUP or QUIT has arrived at any time, they get
+/// SIGTERM once nothing else is left, and SIGKILL 5 s later. After the command has exited, INT or
+/// QUIT also sends SIGTERM to the processes that ignore it or are in another process group, such as
+/// background jobs. Ctrl-C also reaches the calling script.
 ///
 /// If the servers do not answer for two thirds of the session timeout (--timeout), the command gets
 /// SIGTERM; after another sixth, all of its processes get SIGKILL. With znoded, the command has then

@@ -17,8 +17,6 @@ use crate::cli::supervise::process_tree::{
 };
 use crate::cli::supervise::protocol::{Extent, LateVariables, Plan, Report};
 
-/// A shell makes its background jobs ignore these. A process that ignores another signal has chosen to.
-const IGNORED_IN_BACKGROUND: [Signal; 2] = [Signal::SIGINT, Signal::SIGQUIT];
 /// A stopped process handles SIGTERM only after it is continued.
 const TERMINATION: [Signal; 2] = [Signal::SIGTERM, Signal::SIGCONT];
 
@@ -125,11 +123,7 @@ impl Job {
     /// the orphans in other groups, as under timeout(1). Daemons are left alone.
     pub fn terminate_unreached(&self, signal: Signal) {
         let mut background = descendants(Pid::this());
-        background.retain(|&process| {
-            IGNORED_IN_BACKGROUND.contains(&signal)
-                && is_in_group(process, self.group)
-                && ignores(process, signal)
-        });
+        background.retain(|&process| is_in_group(process, self.group) && ignores(process, signal));
         let mut outside = children(Pid::this());
         outside.retain(|&orphan| !is_in_group(orphan, self.group) && !is_daemon(orphan));
 
