@@ -237,6 +237,7 @@ impl ChildCommand {
                 let tell_at = std::io::stderr().is_terminal().then(Instant::now);
                 self.stage = Stage::Outlived { tell_at: tell_at.map(|now| now + OUTLIVED_DELAY) };
             }
+            Some(Report::Dismissing(message)) => self.say(&message),
             Some(Report::Losing(message)) => {
                 self.exit.is_lock_lost = true;
                 self.say(&message);

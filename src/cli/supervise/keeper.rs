@@ -285,7 +285,13 @@ impl Keeper {
             return self.report_unkillable(unkillable);
         }
         match self.daemons {
-            Daemons::Dismissed if self.job.has_only_daemons() => {
+            Daemons::Dismissed if let Some(daemons) = self.job.sole_daemons() => {
+                self.report(&Report::Dismissing(format!(
+                    "sent SIGTERM to process {}, which the command has left running; SIGKILL \
+                     follows in {} s",
+                    describe(&daemons),
+                    DAEMON_GRACE.as_secs()
+                )));
                 self.job.terminate_all();
                 self.daemons = Daemons::Terminated { kill_at: boot_time() + DAEMON_GRACE };
             }

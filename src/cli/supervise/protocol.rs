@@ -56,6 +56,8 @@ pub enum Report {
     Stopped(i32),
     /// The command has exited, and other processes are left.
     Outlived,
+    /// A message for the user about daemons that are being ended.
+    Dismissing(String),
     /// A message for the user about a lock that is lost, or about to be.
     Losing(String),
     /// The last report, with the command's wait status.

@@ -238,6 +238,7 @@ fn a_process_that_becomes_a_daemon_after_the_signal_is_terminated(service: &mut 
     holder.signal(Signal::SIGTERM);
     assert_eq!(holder.wait(SOON).and_then(|status| status.code()), Some(143));
     wait_until_gone("987692");
+    holder.wait_for_log("/l: sent SIGTERM to process ");
 }
 
 fn a_daemon_serves_the_cleanup_of_its_job(service: &mut Service) {

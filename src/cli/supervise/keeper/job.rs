@@ -135,8 +135,10 @@ impl Job {
         }
     }
 
-    pub fn has_only_daemons(&self) -> bool {
-        self.status.is_some() && children(Pid::this()).into_iter().all(is_daemon)
+    /// Returns the job's daemons, if nothing else is left of it.
+    pub fn sole_daemons(&self) -> Option<Vec<Pid>> {
+        let orphans = self.status.map(|_| children(Pid::this()))?;
+        orphans.iter().copied().all(is_daemon).then_some(orphans)
     }
 }
 
