@@ -134,10 +134,11 @@ fn pipe(arguments: &BackupArguments) -> Result<Backup, ToolError> {
 fn make(arguments: &BackupArguments, file: &Path) -> Result<Backup, ToolError> {
     refuse_existing(file)?;
     if download::is_url(&arguments.path) {
-        if arguments.to.is_some() {
-            let reason =
-                "--to needs the files of a replica: run it on that machine, with the dataDir";
-            return Err(ToolError::Usage(reason.into()));
+        if arguments.to.is_some() || arguments.accept_stale {
+            let option = if arguments.accept_stale { "--accept-stale" } else { "--to" };
+            return Err(ToolError::Usage(format!(
+                "{option} needs the files of a replica: run it on that machine, with the dataDir"
+            )));
         }
         let credential = arguments.credentials.digest()?;
         download::download(&arguments.path.to_string_lossy(), &credential, file)?;

@@ -164,6 +164,8 @@ fn only_the_superuser_can_download_a_backup() {
         back_up(ports[0], &file, &["--auth", credential]).fails("only the superuser");
     }
     back_up(ports[0], &file, &[]).ends_saying(2, &["--credentials"]);
+    back_up(ports[0], &file, &[&SUPER[..], &["--accept-stale"]].concat())
+        .ends_saying(2, &["--accept-stale needs the files of a replica"]);
     assert!(get(ports[0], "/commands/snapshot").starts_with("HTTP/1.1 401 "));
     // The root's ACL is open in a new tree, so any client can take it over.
     Runtime::new().expect("a runtime").block_on(async {
