@@ -25,6 +25,7 @@ use super::data_dir::survey::{self, Epochs, SnapshotState, Survey, SurveyedSnaps
 use super::data_dir::timeline::Timeline;
 use super::error::ToolError;
 use super::report::describe;
+use crate::persistence::files::outvoted;
 use crate::persistence::{Disk, EnsembleId, ReplicaIdentity};
 
 use output::Output;
@@ -188,9 +189,15 @@ impl Inspection<'_> {
             }
         }
         for (name, length) in &survey.others {
+            let meaning = match name.as_str() {
+                outvoted::NAME => {
+                    "keeps this voter stopped (see 'A majority with old data' in docs/backup.md)"
+                }
+                _ => "unused",
+            };
             self.out.item(
                 || json!({"kind": "other", "file": name, "length": length}),
-                || format!("{name}: {length} bytes, unused"),
+                || format!("{name}: {length} bytes, {meaning}"),
             )?;
         }
         self.verdict(&location, holder.is_some(), &repair_plan)?;

@@ -189,6 +189,11 @@ fn a_replica_that_an_old_majority_outvotes_names_the_way_out() {
     let unit = std::fs::read_to_string(unit).unwrap();
     assert!(unit.contains(&format!("\nRestartPreventExitStatus={code}\n")), "{code}");
     assert_eq!(shell.sh(&start).code, 1);
+    let inspected = shell.sh(&format!("'{}' inspect 3.cfg", binary("znoded").display())).ok();
+    assert!(
+        inspected.contains(&format!("keeps this voter stopped (see '{section}'")),
+        "{inspected}"
+    );
 
     // Members without that part of the log would send a snapshot.
     for id in [1, 2] {

@@ -5,7 +5,7 @@
 
 use crate::persistence::disk::{Disk, DiskError};
 
-const NAME: &str = "outvoted";
+pub(crate) const NAME: &str = "outvoted";
 
 pub(crate) fn mark(disk: &dyn Disk) -> Result<(), DiskError> {
     disk.create_new(NAME)?.sync_data()?;
