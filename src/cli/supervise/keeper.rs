@@ -80,6 +80,8 @@ struct Keeper {
     is_killing: bool,
     /// The processes that survive SIGKILL, as last reported.
     unkillable: Vec<Pid>,
+    /// Whether a terminating signal has reached the keeper itself, as one to all processes of a service does.
+    is_signalled: bool,
     daemons: Daemons,
 }
 
@@ -124,6 +126,7 @@ impl Keeper {
             watchdog: None,
             is_killing: false,
             unkillable: Vec::new(),
+            is_signalled: false,
             daemons: Daemons::Awaited,
         })
     }
@@ -164,12 +167,13 @@ impl Keeper {
         self.watchdog.as_ref().is_some_and(Watchdog::has_intervened)
     }
 
-    fn pass_signals_up(&self) {
+    fn pass_signals_up(&mut self) {
         while let Ok(Some(received)) = self.signals.read_signal() {
             if let Ok(signal) = Signal::try_from(received.ssi_signo.cast_signed())
                 && signal != Signal::SIGCHLD
                 && getppid() == self.znode
             {
+                self.is_signalled |= is_terminating(signal);
                 let _ = kill(self.znode, signal);
             }
         }
@@ -206,13 +210,14 @@ impl Keeper {
         }
     }
 
-    /// Once the command has exited, a key means the processes that are left. SIGTERM and SIGHUP may not:
-    /// systemd and a closing terminal send them twice, and the first may have ended a mere wrapper.
+    /// Once the command has exited, a key means the processes that are left. A signal from systemd or a
+    /// closing terminal does not: it arrives twice, and the first may have ended a mere wrapper.
     fn pass_signal_down(&mut self, signal: Signal) {
         if is_terminating(signal) {
             self.dismiss_daemons();
         }
-        if self.job.status.is_some() && matches!(signal, Signal::SIGINT | Signal::SIGQUIT) {
+        let is_key = matches!(signal, Signal::SIGINT | Signal::SIGQUIT) && !self.is_signalled;
+        if is_key && self.job.status.is_some() {
             self.job.terminate_unreached(signal);
         }
         self.job.signal_group(signal);

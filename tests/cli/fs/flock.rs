@@ -136,6 +136,19 @@ fn a_signal_ends_the_processes_that_outlive_the_command() {
     }
 }
 
+/// As with `KillSignal=SIGINT` of systemd, which also reaches the keeper.
+#[test]
+fn an_interrupt_of_all_processes_spares_a_job_that_ignores_it() {
+    let server = Znoded::start();
+    let hosts = Hosts::of(&server.address(), "soft");
+    let job = "while test -e /proc/$$; do sleep 0.05; done; echo ready; sleep 1; echo finished";
+    let mut holder = hosts.start(&format!("exec znode fs flock lock sh -c '({job}) &'"));
+    holder.wait_for("ready");
+    kill(keeper_of(&mut holder), Signal::SIGINT).unwrap();
+    assert_eq!(holder.code(), 0);
+    holder.wait_for("finished");
+}
+
 fn a_signal_to_the_helper_reaches_the_command(hosts: &mut Hosts) {
     let job = "trap 'flock -n lock true || exit 4' TERM; echo in; while :; do sleep 0.05; done";
     let mut holder = hosts.start(&format!("exec znode fs flock lock sh -c \"{job}\""));
