@@ -288,9 +288,13 @@ impl ChildCommand {
     /// Records a terminating signal to this process.
     fn note(&mut self, signal: Signal) {
         self.exit.signal.get_or_insert(signal);
-        if signal == Signal::SIGINT && self.terminal.as_ref().is_some_and(Terminal::is_ours) {
+        if signal == Signal::SIGINT && self.has_terminal() {
             self.exit.is_interrupted = true;
         }
+    }
+
+    fn has_terminal(&self) -> bool {
+        self.terminal.as_ref().is_some_and(Terminal::is_ours)
     }
 
     fn pass_on(&mut self, signal: Signal) {
@@ -303,6 +307,14 @@ impl ChildCommand {
             Signal::SIGCONT => self.resume(),
             // No command is left whose stop would be reported.
             Signal::SIGTSTP if self.stage != Stage::Running => signals::stop(signal),
+            // A key now means the processes that are left. Another signal may not: systemd, timeout(1) and
+            // a closing terminal send theirs twice, and the first may have ended a mere wrapper.
+            Signal::SIGINT | Signal::SIGQUIT
+                if matches!(self.stage, Stage::Outlived { .. }) && self.has_terminal() =>
+            {
+                self.order(&Order::TerminateUnreached(signal as i32));
+                self.order(&Order::Signal(signal as i32));
+            }
             _ => self.order(&Order::Signal(signal as i32)),
         }
     }

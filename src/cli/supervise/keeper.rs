@@ -80,8 +80,6 @@ struct Keeper {
     is_killing: bool,
     /// The processes that survive SIGKILL, as last reported.
     unkillable: Vec<Pid>,
-    /// Whether a terminating signal has reached the keeper itself, as one to all processes of a service does.
-    is_signalled: bool,
     daemons: Daemons,
 }
 
@@ -126,7 +124,6 @@ impl Keeper {
             watchdog: None,
             is_killing: false,
             unkillable: Vec::new(),
-            is_signalled: false,
             daemons: Daemons::Awaited,
         })
     }
@@ -167,13 +164,12 @@ impl Keeper {
         self.watchdog.as_ref().is_some_and(Watchdog::has_intervened)
     }
 
-    fn pass_signals_up(&mut self) {
+    fn pass_signals_up(&self) {
         while let Ok(Some(received)) = self.signals.read_signal() {
             if let Ok(signal) = Signal::try_from(received.ssi_signo.cast_signed())
                 && signal != Signal::SIGCHLD
                 && getppid() == self.znode
             {
-                self.is_signalled |= is_terminating(signal);
                 let _ = kill(self.znode, signal);
             }
         }
@@ -190,9 +186,15 @@ impl Keeper {
                     }
                 }
                 Order::Signal(number) => {
-                    if let Ok(signal) = Signal::try_from(number) {
-                        self.pass_signal_down(signal);
+                    let Ok(signal) = Signal::try_from(number) else { continue };
+                    self.job.signal_group(signal);
+                    if is_terminating(signal) {
+                        self.dismiss_daemons();
                     }
+                }
+                Order::TerminateUnreached(number) => {
+                    let Ok(signal) = Signal::try_from(number) else { continue };
+                    self.job.terminate_unreached(signal);
                 }
                 Order::Interrupted => self.dismiss_daemons(),
                 Order::Kill => self.is_killing = true,
@@ -208,19 +210,6 @@ impl Keeper {
             None if self.job.has_begun() => super::fork::exit(),
             None => self.is_killing = true,
         }
-    }
-
-    /// Once the command has exited, a key means the processes that are left. A signal from systemd or a
-    /// closing terminal does not: it arrives twice, and the first may have ended a mere wrapper.
-    fn pass_signal_down(&mut self, signal: Signal) {
-        if is_terminating(signal) {
-            self.dismiss_daemons();
-        }
-        let is_key = matches!(signal, Signal::SIGINT | Signal::SIGQUIT) && !self.is_signalled;
-        if is_key && self.job.status.is_some() {
-            self.job.terminate_unreached(signal);
-        }
-        self.job.signal_group(signal);
     }
 
     fn dismiss_daemons(&mut self) {

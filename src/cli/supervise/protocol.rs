@@ -41,6 +41,8 @@ pub enum Order {
     Start(LateVariables),
     /// Passes a signal on to the job's process group.
     Signal(i32),
+    /// Send SIGTERM to the processes that this signal to that group would miss.
+    TerminateUnreached(i32),
     /// The terminal has sent SIGINT to that group.
     Interrupted,
     Kill,

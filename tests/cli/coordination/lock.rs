@@ -184,20 +184,8 @@ fn a_signal_that_ends_a_wrapper_spares_the_job_that_it_does_not_reach(service: &
     }
 }
 
-fn an_interrupt_after_the_command_ends_all_that_it_has_left(service: &mut Service) {
-    let command = "timeout 1000 sleep 987691 & sleep 987691 & echo $$ > pid";
-    let mut holder = service.start(&format!("exec znode lock /l sh -c '{command}'"));
-    let has_exited = || service.sh("test -s pid && ! test -e /proc/$(cat pid)").code == 0;
-    wait_until("the command has exited", SOON, has_exited);
-    holder.signal(Signal::SIGINT);
-    assert!(holder.wait(SOON).is_some());
-    wait_until_gone("987691");
-}
-
 /// A closing terminal and systemd send these signals twice, and the first may end the command.
-fn a_hangup_or_termination_after_the_command_spares_the_job_that_it_does_not_reach(
-    service: &mut Service,
-) {
+fn a_signal_after_the_command_spares_the_job_that_it_does_not_reach(service: &mut Service) {
     let job = "while test -e /proc/$1; do sleep 0.05; done\n\
                echo ready > $2; sleep 1; echo finished >> $2";
     std::fs::write(service.path("job"), job).unwrap();
@@ -205,6 +193,8 @@ fn a_hangup_or_termination_after_the_command_spares_the_job_that_it_does_not_rea
         ("a", "nohup", Signal::SIGHUP),
         ("b", "nohup timeout 60", Signal::SIGHUP),
         ("c", "timeout 60", Signal::SIGTERM),
+        ("d", "timeout 60", Signal::SIGINT),
+        ("e", "", Signal::SIGINT),
     ] {
         let script = format!("exec znode lock /l sh -c '{wrapper} bash job $$ {log} &'");
         let mut holder = service.start(&script);
@@ -407,8 +397,7 @@ on_znoded![|server| &mut super::Service::of(server);
     a_nested_job_finishes_its_cleanup,
     a_job_may_ignore_signals_while_it_cleans_up,
     a_signal_that_ends_a_wrapper_spares_the_job_that_it_does_not_reach,
-    an_interrupt_after_the_command_ends_all_that_it_has_left,
-    a_hangup_or_termination_after_the_command_spares_the_job_that_it_does_not_reach,
+    a_signal_after_the_command_spares_the_job_that_it_does_not_reach,
     a_daemon_is_terminated_once_its_parent_has_ended,
     a_process_that_becomes_a_daemon_after_the_signal_is_terminated,
     a_daemon_serves_the_cleanup_of_its_job,

@@ -146,7 +146,7 @@ def daemon(terminal):
 
 def background(terminal):
     """As without znode, the first Ctrl-C spares a background job."""
-    terminal.run("""znode lock /l sh -c '(echo r""unning; exec sleep 1000) & wait'""")
+    terminal.run("""znode lock /l sh -c 'timeout 999 sleep 999 & (echo r""unning; sleep 999) & wait'""")
     terminal.expect("running")
     terminal.type("\x03")
     terminal.expect("waiting for process")

@@ -121,7 +121,8 @@ fn a_signal_ends_the_processes_that_outlive_the_command() {
     let server = Znoded::start();
     let hosts = Hosts::of(&server.address(), "soft");
     let daemon = "while [ -e ~/inside ]; do (true &); sleep 0.1; done";
-    for (signal, start) in [(Signal::SIGTERM, "trap \"\" TERM; setsid"), (Signal::SIGINT, "")] {
+    for (signal, start) in [(Signal::SIGTERM, "trap \"\" TERM; setsid"), (Signal::SIGINT, "setsid")]
+    {
         let job =
             format!("exec 8> ~/inside; flock 8; {start} sh -c \"{daemon}\" & echo $$; exit 3");
         let mut holder = hosts.start(&format!("exec znode fs flock lock sh -c '{job}'"));
@@ -134,19 +135,6 @@ fn a_signal_ends_the_processes_that_outlive_the_command() {
         assert_eq!(holder.code(), 3);
         hosts.there.sh(&format!("flock -n lock {NEXT_JOB}")).ok();
     }
-}
-
-/// As with `KillSignal=SIGINT` of systemd, which also reaches the keeper.
-#[test]
-fn an_interrupt_of_all_processes_spares_a_job_that_ignores_it() {
-    let server = Znoded::start();
-    let hosts = Hosts::of(&server.address(), "soft");
-    let job = "while test -e /proc/$$; do sleep 0.05; done; echo ready; sleep 1; echo finished";
-    let mut holder = hosts.start(&format!("exec znode fs flock lock sh -c '({job}) &'"));
-    holder.wait_for("ready");
-    kill(keeper_of(&mut holder), Signal::SIGINT).unwrap();
-    assert_eq!(holder.code(), 0);
-    holder.wait_for("finished");
 }
 
 fn a_signal_to_the_helper_reaches_the_command(hosts: &mut Hosts) {
