@@ -234,8 +234,7 @@ impl ChildCommand {
             }
             Some(Report::Outlived) => {
                 self.take_terminal();
-                let tell_at = std::io::stderr().is_terminal().then(Instant::now);
-                self.stage = Stage::Outlived { tell_at: tell_at.map(|now| now + OUTLIVED_DELAY) };
+                self.stage = Stage::Outlived { tell_at: Some(Instant::now() + OUTLIVED_DELAY) };
             }
             Some(Report::Dismissing(message)) => self.say(&message),
             Some(Report::Losing(message)) => {
@@ -307,10 +306,10 @@ impl ChildCommand {
             Signal::SIGCONT => self.resume(),
             // No command is left whose stop would be reported.
             Signal::SIGTSTP if self.stage != Stage::Running => signals::stop(signal),
-            // A key now means the processes that are left. Another signal may not: systemd, timeout(1) and
-            // a closing terminal send theirs twice, and the first may have ended a mere wrapper.
+            // A key answers `tell_of_remaining`. An earlier signal may be a copy of the one that has ended
+            // a mere wrapper of the job, since timeout(1), the helper and the keeper pass theirs on.
             Signal::SIGINT | Signal::SIGQUIT
-                if matches!(self.stage, Stage::Outlived { .. }) && self.has_terminal() =>
+                if self.stage == (Stage::Outlived { tell_at: None }) && self.has_terminal() =>
             {
                 self.order(&Order::TerminateUnreached(signal as i32));
                 self.order(&Order::Signal(signal as i32));
@@ -361,7 +360,7 @@ impl ChildCommand {
         self.stage = Stage::Outlived { tell_at: None };
         let mut remaining = descendants(self.keeper.pid());
         remaining.retain(|process| !is_dying(*process));
-        if !remaining.is_empty() && !self.exit.is_lock_lost {
+        if !remaining.is_empty() && !self.exit.is_lock_lost && std::io::stderr().is_terminal() {
             self.say(&format!(
                 "the command has exited; waiting for process {}, which it has left running",
                 process_tree::describe(&remaining)
