@@ -162,13 +162,8 @@ fn the_terminal_works_as_with_znode_lock(hosts: &mut Hosts) {
 #[test]
 fn a_caught_interrupt_key_ends_the_script_the_watch_and_the_wait_for_a_daemon() {
     let server = Znoded::start();
-    drive_terminal(&Hosts::of(&server.address(), "soft"), &["caught", "watch_caught", "daemon"]);
-}
-
-#[test]
-fn a_second_interrupt_key_ends_a_background_job() {
-    let server = Znoded::start();
-    drive_terminal(&Hosts::of(&server.address(), "soft"), &["background"]);
+    let steps = ["caught", "watch_caught", "daemon", "background"];
+    drive_terminal(&Hosts::of(&server.address(), "soft"), &steps);
 }
 
 #[test]
