@@ -3,7 +3,9 @@
 use nix::sys::signal::Signal;
 use znodefs_tests::{Feature, Znoded, on_znoded, wait_until};
 
-use crate::world::{SOON, Service, count_processes, terminate_processes, wait_until_gone};
+use crate::world::{
+    Background, SOON, Service, count_processes, terminate_processes, wait_until_gone,
+};
 
 fn the_exit_status_of_the_command_is_returned(service: &mut Service) {
     assert_eq!(service.sh("znode lock /l true").code, 0);
@@ -206,42 +208,39 @@ fn a_signal_after_the_command_spares_the_job_that_it_does_not_reach(service: &mu
     }
 }
 
-fn a_daemon_is_terminated_once_its_parent_has_ended(service: &mut Service) {
-    let daemon =
-        "trap 'echo term >> got; exit' TERM; echo ready > got; while :; do sleep 0.05; done";
-    std::fs::write(service.path("daemon"), daemon).unwrap();
-    let job = "trap 'sleep 0.3; exit' TERM; setsid bash daemon & while :; do sleep 0.05; done";
+const DAEMON: &str =
+    "trap 'echo term >> got; exit' TERM; echo ready > got; while :; do sleep 0.05; done";
+
+/// Runs a job under a wrapper that dies of SIGTERM, sends that signal, and waits for `znode` to exit.
+fn terminate_wrapped(service: &mut Service, job: &str) -> Background {
     std::fs::write(service.path("job"), job).unwrap();
     let mut holder = service.start("exec znode lock /l sh -c 'bash job; true'");
     service.wait_for_line("got", "ready");
     holder.signal(Signal::SIGTERM);
     assert_eq!(holder.wait(SOON).and_then(|status| status.code()), Some(143));
+    holder
+}
+
+fn a_daemon_is_terminated_once_its_parent_has_ended(service: &mut Service) {
+    std::fs::write(service.path("daemon"), DAEMON).unwrap();
+    let job = "trap 'sleep 0.3; exit' TERM; setsid bash daemon & while :; do sleep 0.05; done";
+    terminate_wrapped(service, job);
     assert_eq!(std::fs::read_to_string(service.path("got")).unwrap(), "ready\nterm\n");
 }
 
 fn a_process_that_becomes_a_daemon_after_the_signal_is_terminated(service: &mut Service) {
     let job = "trap 'sleep 0.3; exec setsid sleep 987692' TERM; echo ready > got\n\
                while :; do sleep 0.05; done";
-    std::fs::write(service.path("job"), job).unwrap();
-    let mut holder = service.start("exec znode lock /l sh -c 'bash job; true'");
-    service.wait_for_line("got", "ready");
-    holder.signal(Signal::SIGTERM);
-    assert_eq!(holder.wait(SOON).and_then(|status| status.code()), Some(143));
+    let holder = terminate_wrapped(service, job);
     wait_until_gone("987692");
     holder.wait_for_log("/l: sent SIGTERM to process ");
 }
 
 fn a_daemon_serves_the_cleanup_of_its_job(service: &mut Service) {
-    let daemon =
-        "trap 'echo term >> got; exit' TERM; echo ready > got; while :; do sleep 0.05; done";
-    std::fs::write(service.path("daemon"), daemon).unwrap();
+    std::fs::write(service.path("daemon"), DAEMON).unwrap();
     let job = "trap 'sleep 1; echo cleaned >> got; exit' TERM; setsid -f bash daemon\n\
                while :; do sleep 0.05; done";
-    std::fs::write(service.path("job"), job).unwrap();
-    let mut holder = service.start("exec znode lock /l sh -c 'bash job; true'");
-    service.wait_for_line("got", "ready");
-    holder.signal(Signal::SIGTERM);
-    assert_eq!(holder.wait(SOON).and_then(|status| status.code()), Some(143));
+    terminate_wrapped(service, job);
     assert_eq!(std::fs::read_to_string(service.path("got")).unwrap(), "ready\ncleaned\nterm\n");
 }
 
