@@ -27,9 +27,9 @@ use crate::cli::supervise::signals::{self, Signals};
 /// QUIT, USR1, USR2, WINCH and TSTP are passed on to it. The lock is released after the command and
 /// everything it started have exited; with -o, as soon as the command itself has. That includes
 /// daemons, which have left the session. If INT, TERM, HUP or QUIT has arrived at any time, they get
-/// SIGTERM once nothing else is left, and SIGKILL 5 s later. On a terminal, znode names the
-/// processes that outlive the command; INT or QUIT, as by Ctrl-C, then sends SIGTERM to those that
-/// it would miss, such as background jobs. Ctrl-C also reaches the calling script.
+/// SIGTERM once nothing else is left, and SIGKILL 5 s later. On a terminal, from half a second after
+/// the command has exited, INT or QUIT, as by Ctrl-C, sends SIGTERM to the other processes that it
+/// would miss, such as background jobs. Ctrl-C also reaches the calling script.
 ///
 /// If the servers do not answer for two thirds of the session timeout (--timeout), the command gets
 /// SIGTERM; after another sixth, all of its processes get SIGKILL. With znoded, the command has then
