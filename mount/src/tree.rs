@@ -93,6 +93,11 @@ pub trait Service: Send + Sync + 'static {
 
     fn state(&self) -> SessionState;
 
+    /// Returns the time since the session last lost its connection.
+    fn since_suspension(&self) -> Option<Duration> {
+        None
+    }
+
     /// Returns whether the connected server has no quorum.
     fn is_read_only(&self) -> bool {
         false

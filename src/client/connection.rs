@@ -174,7 +174,7 @@ impl SessionHandler<Completion> for DeliveryHandler {
             Delivery::State(state) => {
                 let server = if state == SessionState::Connected { self.server } else { None };
                 *status.server.lock().unwrap_or_else(PoisonError::into_inner) = server;
-                status.state.send_replace(state);
+                status.set_state(state);
             }
             Delivery::Event(event) | Delivery::OutsideEvent(event) => {
                 let zxid = event.zxid.unwrap_or_default();
@@ -203,7 +203,7 @@ impl Drop for ConnectionDriver {
     /// Fails all waiting callers, even if the runtime shuts down or the sink panics.
     fn drop(&mut self) {
         if self.session.final_error().is_none() {
-            self.shared.status.state.send_replace(SessionState::Closed);
+            self.shared.status.set_state(SessionState::Closed);
         }
         self.shared.request_queue.reject_all(Error::Closed);
         while self.shared.request_queue.take().is_some() {}

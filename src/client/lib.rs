@@ -154,6 +154,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch as watch_channel;
+use tokio::time::Instant;
 
 pub use connect_string::{ConnectString, PORT_DEFAULT, format_address};
 #[doc(hidden)]
@@ -219,6 +220,7 @@ impl ClientState {
 /// Written by the connection task.
 struct SessionStatus {
     state: watch_channel::Sender<SessionState>,
+    suspended_at: Mutex<Option<Instant>>,
     session_id: AtomicI64,
     timeout_ms: AtomicU64,
     last_zxid: AtomicI64,
@@ -233,6 +235,16 @@ struct SessionStatus {
     /// The last server that has accepted a connection, as written in the connect string.
     server_name: Mutex<String>,
     attempts: connection::Attempts,
+}
+
+impl SessionStatus {
+    fn set_state(&self, state: SessionState) {
+        if state == SessionState::Suspended {
+            *self.suspended_at.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(Instant::now());
+        }
+        self.state.send_replace(state);
+    }
 }
 
 /// Closes the session when the last clone of the client is dropped.
@@ -303,7 +315,7 @@ impl Client {
     ) -> Result<Client, Error> {
         let client = Client::new(servers, &options);
         let status = &client.shared.status;
-        status.state.send_replace(SessionState::Suspended);
+        status.set_state(SessionState::Suspended);
         status.session_id.store(ticket.id.0, Ordering::Relaxed);
         status.timeout_ms.store(ticket.timeout.as_millis() as u64, Ordering::Relaxed);
         status.last_zxid.store(ticket.last_zxid.0, Ordering::Relaxed);
@@ -318,6 +330,7 @@ impl Client {
     fn new(servers: &ConnectString, options: &ClientOptions) -> Client {
         let status = SessionStatus {
             state: watch_channel::Sender::new(SessionState::Connecting),
+            suspended_at: Mutex::new(None),
             session_id: AtomicI64::new(0),
             timeout_ms: AtomicU64::new(options.session_timeout.as_millis() as u64),
             last_zxid: AtomicI64::new(0),
@@ -454,6 +467,13 @@ impl Client {
     /// Returns the state of the session.
     pub fn state(&self) -> SessionState {
         *self.shared.status.state.borrow()
+    }
+
+    /// Returns the time since the session last became [`Suspended`](SessionState::Suspended).
+    #[doc(hidden)]
+    pub fn since_suspension(&self) -> Option<Duration> {
+        let at = *self.shared.status.suspended_at.lock().unwrap_or_else(PoisonError::into_inner);
+        at.map(|at| at.elapsed())
     }
 
     /// Returns a channel with the state of the session. Short-lived states may be skipped.

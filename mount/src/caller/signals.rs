@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use procfs_core::process::{Stat, StatFlags, Status};
+use tokio::time::Instant;
 use znodefs_mount_core::kernel::{NO_THREAD, ThreadId};
 
 use super::interrupt::Interrupt;
@@ -80,13 +81,15 @@ pub(crate) async fn killed(thread: ThreadId) {
     .await;
 }
 
-/// Like [`killed`], for a wait without a limit. Handled signals count if they ask the program to
-/// stop, as SIGINT does. Others do not: after SIGCHLD, a shell would take the EINTR during globbing
-/// for "no such file".
-pub(crate) async fn asked_to_stop(thread: ThreadId) {
+/// Like [`killed`], for a wait without a limit. After `grace`, handled signals count if they ask
+/// the program to stop, as SIGINT does. Others never do: after SIGCHLD, a shell would take the EINTR
+/// during globbing for "no such file".
+pub(crate) async fn asked_to_stop(thread: ThreadId, grace: Duration) {
+    let began = Instant::now();
     let mut polls_at_exit = 0;
     wait_for(thread, |signals| {
-        let is_due = signals.is_ending(&mut polls_at_exit) || signals.asks_to_stop();
+        let handled = if began.elapsed() < grace { &[] } else { STOP_REQUESTS };
+        let is_due = signals.is_ending(&mut polls_at_exit) || signals.asks_to_stop(handled);
         (!is_due).then_some(if polls_at_exit > 0 { INTERVAL } else { INTERVAL_MAX })
     })
     .await;
@@ -175,6 +178,9 @@ const CORE_SIGNALS: [i32; 10] = {
     [SIGQUIT, SIGILL, SIGTRAP, SIGABRT, SIGBUS, SIGFPE, SIGSEGV, SIGXCPU, SIGXFSZ, SIGSYS]
 };
 
+/// Signals that ask a program to stop what it does, also if it handles them.
+const STOP_REQUESTS: &[i32] = &[libc::SIGINT, libc::SIGTERM, libc::SIGQUIT, libc::SIGALRM];
+
 /// Returns the bit of a signal in the kernel's signal sets.
 fn bit(signal: i32) -> u64 {
     1 << (signal - 1)
@@ -214,14 +220,14 @@ impl Signals {
         self.is_fatal() || stat.is_some_and(was_killed) || *polls_at_exit > EXIT_POLLS_MAX
     }
 
-    /// Returns whether SIGINT, SIGTERM, SIGQUIT, SIGALRM or an unhandled fatal signal is pending.
+    /// Returns whether one of `handled` or an unhandled fatal signal is pending.
     /// Fatal signals are tested here too, since the kernel does not turn them into SIGKILL while a
     /// handled signal is pending.
-    fn asks_to_stop(&self) -> bool {
+    fn asks_to_stop(&self, handled: &[i32]) -> bool {
         use libc::*;
         let set = |signals: &[i32]| signals.iter().fold(0, |set, signal| set | bit(*signal));
         let harmless = [SIGCHLD, SIGCONT, SIGURG, SIGWINCH, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU];
-        let stopping = set(&[SIGINT, SIGTERM, SIGQUIT, SIGALRM]) | !(self.caught | set(&harmless));
+        let stopping = set(handled) | !(self.caught | set(&harmless));
         let shared = if self.threads == 1 { self.for_process } else { self.received };
         (self.for_thread | shared) & stopping & !self.blocked & !self.ignored != 0
     }

@@ -6,6 +6,9 @@
 //! send it again to a successor. A close cannot be cancelled: it stays in the
 //! [queue](crate::files::close_queue), for which later calls wait in the same way.
 //!
+//! Programs do not expect EINTR from file operations, so a signal that they handle ends no wait
+//! while the outage may be a mere failover.
+//!
 //! A creation whose lock is in doubt is safe to retry only in this process, which takes that lock
 //! back. A successor would answer EEXIST, so a take-over makes such a call time out.
 
@@ -379,7 +382,7 @@ impl<'a> PendingCall<'a> {
         // gets a timeout instead.
         tokio::select! {
             biased;
-            () = signals.asked_to_stop(thread) => Errno::EINTR,
+            () = signals.asked_to_stop(thread, tree.failover_left()) => Errno::EINTR,
             () = self.poll_until(|| waiters.is_stopping.load(Ordering::Relaxed)) => Errno::ENOTCONN,
             () = tree.sleep(tree.service().session_timeout()), if thread == NO_THREAD => Errno::ETIMEDOUT,
         }
@@ -467,7 +470,8 @@ impl<'a> PendingCall<'a> {
             // Programs retry after EINTR, so handled signals may interrupt only reads, which have
             // no effect.
             let is_read = self.call.reads_tree() && self.wait == Wait::AfterFailure;
-            self.router.signals.asked_to_stop(if is_read { thread } else { NO_THREAD }).await;
+            let interruptible = if is_read { thread } else { NO_THREAD };
+            self.router.signals.asked_to_stop(interruptible, self.fs.tree.failover_left()).await;
             Errno::EINTR
         };
         tokio::select! {

@@ -1,6 +1,8 @@
 //! Signals that interrupt a caller's wait for its FUSE reply. A trait, so that the simulator can
 //! supply its own.
 
+use std::time::Duration;
+
 use znodefs_mount_core::kernel::ThreadId;
 
 use crate::caller::signals;
@@ -11,9 +13,9 @@ pub trait Signals: Send + Sync {
     /// Waits until a thread is killed, or has been closing its files at exit for a second.
     fn killed(&self, thread: ThreadId) -> Waiting<()>;
 
-    /// Like [`Signals::killed`]. A handled signal counts too if it asks the program to stop, such
-    /// as SIGINT or SIGTERM.
-    fn asked_to_stop(&self, thread: ThreadId) -> Waiting<()> {
+    /// Like [`Signals::killed`]. After `grace`, a handled signal counts too if it asks the program
+    /// to stop, such as SIGINT or SIGTERM.
+    fn asked_to_stop(&self, thread: ThreadId, _grace: Duration) -> Waiting<()> {
         self.killed(thread)
     }
 }
@@ -25,8 +27,8 @@ impl Signals for ProcSignals {
         Box::pin(signals::killed(thread))
     }
 
-    fn asked_to_stop(&self, thread: ThreadId) -> Waiting<()> {
-        Box::pin(signals::asked_to_stop(thread))
+    fn asked_to_stop(&self, thread: ThreadId, grace: Duration) -> Waiting<()> {
+        Box::pin(signals::asked_to_stop(thread, grace))
     }
 }
 

@@ -125,6 +125,10 @@ impl Service for ClientService {
         self.client.state()
     }
 
+    fn since_suspension(&self) -> Option<Duration> {
+        self.client.since_suspension()
+    }
+
     fn is_read_only(&self) -> bool {
         self.client.is_read_only()
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::Errno;
+use znodefs::SessionId;
 use znodefs::client::{Error, Reply};
 use znodefs::wire::response::MultiResult;
 use znodefs::wire::{Request, Response};
@@ -109,6 +110,14 @@ impl Tree {
             }
             answer => answer,
         }
+    }
+
+    /// Returns for how much longer the current outage may be a mere failover: until it has lasted
+    /// the session timeout. The wait for the first session is no failover.
+    pub(crate) fn failover_left(&self) -> Duration {
+        let has_session = self.service.session_id() != SessionId(0);
+        let since = self.service.since_suspension().filter(|_| has_session);
+        since.map_or(Duration::ZERO, |since| self.service.session_timeout().saturating_sub(since))
     }
 
     pub(crate) fn has_quorum(&self) -> bool {

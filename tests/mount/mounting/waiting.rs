@@ -1,5 +1,6 @@
 //! Calls that wait for a server without a limit: `-o early` and `-o hard`.
 
+mod failover;
 mod kept;
 
 use std::path::Path;
