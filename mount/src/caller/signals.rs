@@ -178,7 +178,7 @@ const CORE_SIGNALS: [i32; 10] = {
     [SIGQUIT, SIGILL, SIGTRAP, SIGABRT, SIGBUS, SIGFPE, SIGSEGV, SIGXCPU, SIGXFSZ, SIGSYS]
 };
 
-/// Signals that ask a program to stop what it does, also if it handles them.
+/// Signals that ask a program to stop its current operation, even if it handles them.
 const STOP_REQUESTS: &[i32] = &[libc::SIGINT, libc::SIGTERM, libc::SIGQUIT, libc::SIGALRM];
 
 /// Returns the bit of a signal in the kernel's signal sets.

@@ -6,8 +6,8 @@
 //! send it again to a successor. A close cannot be cancelled: it stays in the
 //! [queue](crate::files::close_queue), for which later calls wait in the same way.
 //!
-//! Programs do not expect EINTR from file operations, so a signal that they handle ends no wait
-//! while the outage may be a mere failover.
+//! Programs do not expect EINTR from file operations, so a handled signal does not interrupt a wait
+//! until the outage has lasted the session timeout.
 //!
 //! A creation whose lock is in doubt is safe to retry only in this process, which takes that lock
 //! back. A successor would answer EEXIST, so a take-over makes such a call time out.

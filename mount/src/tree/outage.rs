@@ -112,8 +112,8 @@ impl Tree {
         }
     }
 
-    /// Returns for how much longer the current outage may be a mere failover: until it has lasted
-    /// the session timeout. The wait for the first session is no failover.
+    /// Returns the time until the current outage has lasted the session timeout. Until then it
+    /// counts as a failover. Returns zero before the first session.
     pub(crate) fn failover_left(&self) -> Duration {
         let has_session = self.service.session_id() != SessionId(0);
         let since = self.service.since_suspension().filter(|_| has_session);

@@ -7,13 +7,14 @@ use znodefs_tests::{Background, Proxy};
 
 use super::Host;
 
-/// Ends an outage once the mount has had time to fail a call. Nothing shows that it will not.
+/// Ends an outage once the mount has had time to fail a call. The mount does not report that it
+/// has ignored a signal, so there is no condition to wait for.
 fn mend_later(link: &Proxy) {
     std::thread::sleep(Duration::from_secs(1));
     link.mend();
 }
 
-/// Starts Python with a handler of `signal`. It runs `before` at once, and `call` after
+/// Starts Python with a handler for `signal`. It runs `before` at once, and `call` after
 /// [`Host::go_on`]. `flock` is the C library's, since Python's own retries after EINTR.
 fn python(host: &Host, signal: Signal, before: &str, call: &str) -> Background {
     let program = host.start(&format!(
@@ -29,9 +30,9 @@ fn python(host: &Host, signal: Signal, before: &str, call: &str) -> Background {
 const LOCK: &str = "f = os.open('d/a', 0); flock(f, LOCK_EX)";
 const UNLOCK: &str = "exit(flock(f, LOCK_UN))";
 
-/// A daemon that is asked to stop must finish its work, although a replica restarts just then.
+/// A daemon that is asked to stop must finish its work, even if a replica is restarting.
 #[test]
-fn a_handled_signal_fails_no_call() {
+fn a_handled_signal_does_not_interrupt_a_call() {
     let host = Host::new("timeout=40", "mkdir x y; touch x/pid y/old");
     let mut programs = [
         (Signal::SIGTERM, "os.stat('x/pid')", "os.unlink('x/pid')"),
@@ -56,7 +57,7 @@ fn a_handled_signal_fails_no_call() {
 }
 
 #[test]
-fn a_successor_that_starts_in_the_outage_fails_no_call_either() {
+fn a_handled_signal_does_not_interrupt_a_call_after_a_take_over() {
     let mut host = Host::new("timeout=40", ":");
     let mut program = python(&host, Signal::SIGTERM, LOCK, UNLOCK);
     host.cut();
@@ -70,7 +71,7 @@ fn a_successor_that_starts_in_the_outage_fails_no_call_either() {
 
 /// While a handled signal is pending, the kernel does not turn a fatal one into SIGKILL.
 #[test]
-fn a_fatal_signal_cancels_a_change_at_once_also_after_a_handled_one() {
+fn a_fatal_signal_cancels_a_change_at_once_even_after_a_handled_one() {
     let host = Host::new("timeout=40", ":");
     let mut removal = python(&host, Signal::SIGALRM, "os.stat('d/a')", "os.unlink('d/a')");
     host.cut();
@@ -85,7 +86,7 @@ fn a_fatal_signal_cancels_a_change_at_once_also_after_a_handled_one() {
 }
 
 #[test]
-fn the_wait_for_the_first_connection_is_no_failover() {
+fn a_handled_signal_interrupts_the_wait_for_the_first_connection() {
     let host = Host::new("early,timeout=40", ":");
     let mut program = host.start("trap 'echo handled' TERM; test -e e/b; :");
     host.has_waiting(1);
