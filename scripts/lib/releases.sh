@@ -1,11 +1,8 @@
 # shellcheck shell=bash
 # Sourced after install.sh. Builds the last release from the git history, into target/releases.
 
-# The commit of 0.11.0.
-last_release=b8c3102c
-# Empty if this version takes the mounts of the last release over. With `yes`, the tests expect its refusal, and restart them.
-# shellcheck disable=SC2034 # those tests read it
-mounts_restart=yes
+# The commit of 0.12.0.
+last_release=2f6a3aa6
 
 # has_commit COMMIT
 has_commit() { git cat-file -e "$1^{commit}" 2>/dev/null; }

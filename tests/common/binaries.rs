@@ -46,15 +46,6 @@ impl LastRelease {
         Some(LastRelease { directory: source_directory().join(directory) })
     }
 
-    /// Like [`LastRelease::find`], for tests of take-overs. The mounts of 0.11 restart instead, so
-    /// this version stands in for it.
-    #[must_use = "a test without the release must return"]
-    pub fn for_take_over() -> Option<LastRelease> {
-        let release = LastRelease::find()?;
-        let own = LastRelease { directory: binary("znode-mount").parent()?.to_owned() };
-        Some(if release.version() == [0, 11] { own } else { release })
-    }
-
     /// Returns its major and minor version.
     pub fn version(&self) -> [u32; 2] {
         let printed = std::process::Command::new(self.binary("znoded")).arg("--version").output();

@@ -25,7 +25,7 @@ fn check_service(production: &Production, mut service: Background) {
 
 #[test]
 fn a_service_outlasts_an_upgrade_and_a_rollback() {
-    let Some(release) = LastRelease::for_take_over() else { return };
+    let Some(release) = LastRelease::find() else { return };
     let old = release.binary("znode-mount");
     let production = Production::start();
     let web1 = production.host("web1");

@@ -98,22 +98,6 @@ set_up_with_last_release() {
     within 60 holder
 }
 
-# For a version that cannot take the mounts of the last release over.
-restart_as_printed() {
-    local printed mount
-    mount=$(pid web1 $unit)
-    printed=$(install_package web1 new 2>&1 | grep '^ *systemctl restart')
-    [ "$(pid web1 $unit)" = "$mount" ]
-    [ "$(wc -l <<<"$printed")" = 2 ]
-    on web1 'test -d /srv/app-config/held'
-    on web1 "$printed"
-    has_other_pid web1 $unit "$mount"
-    within 60 on web1 '! systemctl list-jobs --no-legend | grep . && systemctl is-active worker && systemctl is-active nginx'
-    rm -f "$share/holder"
-    within 60 holder
-    on web1 'mkdir /mnt/zk/held@eph'
-}
-
 upgrade_all() {
     local host
     step "the upgrade asks nothing, keeps the locks, and applies the settings of any mountpoint"
@@ -121,7 +105,6 @@ upgrade_all() {
         install_package "$host" new
         within 60 admin ensemble status --all
     done
-    if [ -e "$LAB/packages/mounts-restart" ]; then restart_as_printed; fi
     takes_over web1 install_package web1 new
     on web1 'touch /srv/app-config/f 2>&1 | grep -q Read-only; test -d /srv/app-config/held'
     takes_over web1 join web1 --mount /mnt/zk -o metrics=0.0.0.0:7001

@@ -155,24 +155,6 @@ delete_closed() {
 
 mount_images() { kubectl get pods --selector app=znodefs-mount --output 'jsonpath={.items[*].spec.containers[*].image}'; }
 has_only_new_mounts() { [ "$(mount_images)" = "$image $image $image" ]; }
-is_take_over_refused() { kubectl logs --selector app=znodefs-mount --tail 5 | grep 'restart the mount'; }
-
-# For a version that cannot take the mounts of the last release over.
-restart_mounts() {
-    local node
-    soon 120 is_take_over_refused
-    users_noticed_nothing 'the take-over is refused' 2 1 3
-    as_printed 'kubectl delete pods'
-    soon 60 has_only_new_mounts
-    for node in 1 2 3; do
-        same "the tree in the pod of node $node" "$(in_pod user$node "cat $tree/app/conf")" 'the take-over is refused'
-        soon 30 on $node flock -n $tree/app/lock$node true
-    done
-    passed "the guide's step restarts all mounts, and the pods see them"
-    kubectl delete pods --selector app=test >/dev/null
-    start_users
-    kubectl rollout restart daemonset/znodefs-mount >/dev/null
-}
 
 check_upgrade() {
     local sessions=()
@@ -188,7 +170,6 @@ check_upgrade() {
     rolled_out statefulset/znodefs
     users_noticed_nothing 'the replicas are upgraded' 1 2 3
     kubectl apply --filename docs/kubernetes/closed-mount.yaml >/dev/null
-    if [ -n "$mounts_restart" ]; then restart_mounts; fi
     rolled_out daemonset/znodefs-mount
     soon 60 has_only_new_mounts
     nothing_has_crashed

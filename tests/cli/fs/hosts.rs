@@ -7,9 +7,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::{Pid, geteuid};
 use znodefs_tests::process::send_signal;
 use znodefs_tests::shell::SERVICE_USER;
-use znodefs_tests::{
-    Background, Directory, LastRelease, Mount, Proxy, Ran, Shell, binary, wait_until,
-};
+use znodefs_tests::{Background, Directory, Mount, Proxy, Ran, Shell, binary, wait_until};
 
 pub const SOON: Duration = Duration::from_secs(20);
 
@@ -140,11 +138,6 @@ impl Hosts {
     /// Runs `znode locks`.
     pub fn locks(&self, arguments: &str) -> String {
         self.there.shell().sh(&format!("znode -s $SERVER locks {arguments}")).ok()
-    }
-
-    /// Replaces the mount of this host by one of the last release, in another directory.
-    pub fn mount_here_with(&mut self, release: &LastRelease) {
-        self.here = release.mount(self.link.address(), &["-o", &self.options]);
     }
 
     pub fn restart(&mut self, signal: Signal) {

@@ -6,7 +6,7 @@ mod hidden;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use znodefs_tests::process::send_signal;
-use znodefs_tests::{Background, LastRelease, Server, Znoded, wait_until};
+use znodefs_tests::{Background, Server, Znoded, wait_until};
 
 use crate::hosts::{
     Hosts, JOB, NEXT_JOB, SHORT_SESSION, SOON, assert_handover, helper_of, keeper_of, soft_and_hard,
@@ -131,28 +131,6 @@ fn the_job_cleans_up_after_a_crash_of_the_mount_or_of_znode() {
 #[test]
 fn a_job_whose_lock_is_gone_gets_no_time_to_clean_up() {
     assert!(!cleans_up(75, |hosts, _| drop(hosts.locks("--break /lock"))));
-}
-
-/// Its mount does not wait for a job, so the upgrade notes say to stop the jobs first.
-#[test]
-fn jobs_are_stopped_before_the_restart_of_a_mount_of_the_last_release() {
-    let Some(release) = LastRelease::find() else { return };
-    let server = Znoded::start();
-    let mut hosts = Hosts::of(&server.address(), "soft");
-    hosts.mount_here_with(&release);
-    let znode = hosts.home.join("last-znode");
-    std::fs::copy(release.binary("znode"), &znode).unwrap();
-    let mut holder =
-        hosts.start_outside(&format!("exec ~/last-znode fs flock $M/lock {CLEANING_JOB}"));
-    holder.wait_for("holding");
-    let next = hosts.queue();
-
-    crate::hosts::wait_for_start(&mut holder);
-    holder.process().signal(Signal::SIGTERM);
-    holder.code();
-    hosts.restart(Signal::SIGTERM);
-    assert_handover(holder, 143, next);
-    hosts.start_outside("znode fs flock $M/lock echo ran").wait_for("ran");
 }
 
 /// Runs its arguments where kcmp(2) fails, as in Docker.

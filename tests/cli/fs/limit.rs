@@ -1,7 +1,7 @@
 //! `znode fs flock --limit`, and the fencing token.
 
 use nix::sys::signal::Signal;
-use znodefs_tests::{Background, LastRelease, Server, Znoded, wait_until};
+use znodefs_tests::{Background, Server, Znoded, wait_until};
 
 use crate::hosts::{Hosts, SHORT_SESSION, SOON, assert_handover, soft_and_hard};
 
@@ -89,21 +89,6 @@ pub fn the_fencing_token_increases_from_holder_to_holder(hosts: &mut Hosts) {
     let tokens = [&hosts.here, &hosts.there, &hosts.here]
         .map(|mount| mount.sh(script).ok().trim().parse::<u64>().unwrap());
     assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");
-}
-
-#[test]
-fn what_is_new_fails_on_an_old_mount_with_the_advice_to_restart_it() {
-    let Some(release) = LastRelease::find() else { return };
-    let server = Znoded::start();
-    let mut hosts = Hosts::of(&server.address(), "soft");
-    hosts.mount_here_with(&release);
-    let old = hosts.here.shell().variable("Z", hosts.home.join("znode").display());
-    let old = old.user(nix::unistd::geteuid().as_raw());
-    for script in ["$Z fs flock --limit 2 lock true", "$Z fs locks"] {
-        old.sh(script).says_only(1, &["restart the mount"]);
-    }
-    let script = "ZNODE_LOCK_ZXID=1 $Z fs flock -v lock printenv ZNODE_LOCK_ZXID";
-    old.sh(script).says_only(1, &["ZNODE_LOCK_ZXID is not set", "restart the mount"]);
 }
 
 soft_and_hard![

@@ -173,7 +173,7 @@ fn a_directory_whose_files_were_all_read_stays_complete() {
 
 #[test]
 fn a_directory_stays_complete_in_take_overs_with_the_last_release() {
-    let Some(release) = LastRelease::for_take_over() else { return };
+    let Some(release) = LastRelease::find() else { return };
     let server = Znoded::start();
     let (there, proxy) = (server.mount(&[]), Proxy::of(&server.address()));
     let arguments = ["-o", "soft,stale=1h,timeout=4", proxy.address()];

@@ -66,7 +66,7 @@ fn a_mount_becomes_warm_again_after_a_take_over_and_an_outage() {
     let there = Mount::of(&server.address(), &[]);
     there.sh(TREE).ok();
     let proxy = Proxy::of(&server.address());
-    let mut mount = match LastRelease::for_take_over() {
+    let mut mount = match LastRelease::find() {
         Some(release) => release.mount(proxy.address(), &[]),
         None => Mount::of(proxy.address(), &[]),
     };

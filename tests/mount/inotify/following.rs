@@ -246,7 +246,7 @@ fn a_directory_is_followed_during_a_take_over() {
 
 #[test]
 fn a_directory_is_followed_during_a_take_over_from_the_last_release() {
-    let Some(release) = LastRelease::for_take_over() else { return };
+    let Some(release) = LastRelease::find() else { return };
     let server = Znoded::start();
     let [mut here, there] = [(); 2].map(|()| release.mount(&server.address(), &[]));
     follows_across(&mut here, &there, |here| here.take_over(&[&server.address()]));

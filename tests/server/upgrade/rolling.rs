@@ -1,14 +1,12 @@
 //! Takes three members from the last release to this version and back, one at a time and under
 //! load: `scripts/test-upgrade`. Fails after an outage, an expired session or a lost write. A mount
-//! of the last release holds a lock and a watch meanwhile, and is then taken over under load. With
-//! `--mounts-restart`, that must be refused, and the mount is restarted.
+//! of the last release holds a lock and a watch meanwhile, and is then taken over under load.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use nix::sys::signal::Signal;
 use tokio::runtime::Runtime;
 use znodefs::acl::digest_id;
 use znodefs_tests::ensemble::SERVICE_LIMIT;
@@ -32,16 +30,15 @@ const PUBLISHER: &str = r#"set -e; n=0
 
 fn main() -> Result<()> {
     let release = LastRelease::find().context("ZNODEFS_TEST_LAST_RELEASE is not set")?;
-    let restarts = std::env::args().any(|argument| argument == "--mounts-restart");
     let runtime = Runtime::new()?;
     println!("the leader last, as the guide recommends");
-    upgrade(&runtime, &release, false, restarts)?;
+    upgrade(&runtime, &release, false)?;
     println!("whichever member leads first, so that the new version also leads the old one");
-    upgrade(&runtime, &release, true, restarts)
+    upgrade(&runtime, &release, true)
 }
 
 /// Upgrades a new ensemble, and rolls it back.
-fn upgrade(runtime: &Runtime, old: &LastRelease, leader_first: bool, restarts: bool) -> Result<()> {
+fn upgrade(runtime: &Runtime, old: &LastRelease, leader_first: bool) -> Result<()> {
     let settings =
         format!("reconfigEnabled=true\nsnapCount=2000\nsuperDigest={}", digest_id(SUPER));
     let mut ensemble = Ensemble::configure(3, 0, &settings);
@@ -51,11 +48,8 @@ fn upgrade(runtime: &Runtime, old: &LastRelease, leader_first: bool, restarts: b
     let load = Load::start(runtime, &ensemble, WRITERS);
     let mut steps = replace_members(&mut ensemble, &load, binary("znoded"), leader_first);
     mount.check("new-servers");
-    mount.replace(&binary("znode-mount"), restarts);
-    if restarts {
-        mount.restart();
-    }
-    mount.replace(&old.binary("znode-mount"), restarts);
+    mount.replace(&binary("znode-mount"));
+    mount.replace(&old.binary("znode-mount"));
     znode(&ensemble, &["verify"]).ok();
     let back = replace_members(&mut ensemble, &load, old.binary("znoded"), leader_first);
     steps.extend(back.into_iter().map(|(moment, member)| (moment, format!("back: {member}"))));
@@ -134,7 +128,7 @@ impl MountInUse {
     }
 
     /// Lets a program take the mount over while both mounts publish files.
-    fn replace(&mut self, program: &Path, is_refused: bool) {
+    fn replace(&mut self, program: &Path) {
         let start = |(mount, name): (&Mount, &str)| {
             Background::start(mount, &format!("me={name}; {PUBLISHER}"))
         };
@@ -142,22 +136,12 @@ impl MountInUse {
         self.mount.sh("test ! -e stop").ok();
         let publishers = [(&self.mount, "here"), (&self.other, "there")].map(start);
         self.wait_for_publishers();
-        let is_upgrade = program == binary("znode-mount");
-        if is_refused {
-            let mut command = Command::new(program);
-            command.args(["--take-over", &self.servers]).arg(&*self.mount);
-            let reason = if is_upgrade { "restart the mount" } else { "cannot take over" };
-            Shell::new(&std::env::temp_dir()).run(&mut command).ends_saying(1, &[reason]);
-            assert_eq!(self.mount.process().exit_status(), None);
-        } else {
-            self.mount.take_over_by(program, &[&self.servers]);
-        }
-        self.check(if is_upgrade { "upgrade" } else { "rollback" });
+        self.mount.take_over_by(program, &[&self.servers]);
+        self.check(if program == binary("znode-mount") { "upgrade" } else { "rollback" });
         self.wait_for_publishers();
         self.other.sh("touch stop").ok();
         assert_eq!(publishers.map(|mut publisher| publisher.code()), [0, 0], "a write was lost");
-        let outcome = if is_refused { "was refused" } else { "has taken over" };
-        println!("  {} {outcome}; the lock and the watch stay", program.display());
+        println!("  {} has taken over; the lock and the watch stay", program.display());
     }
 
     fn wait_for_publishers(&self) {
@@ -166,14 +150,6 @@ impl MountInUse {
             let before = round();
             wait_until("a publisher goes on", SERVICE_LIMIT, || round() != before);
         }
-    }
-
-    /// Restarts the mount with this version, which frees the lock, and then the program.
-    fn restart(&mut self) {
-        self.mount.restart(Signal::SIGTERM, &[&self.servers]);
-        self.other.sh("flock d/f true").ok();
-        self.program = hold_and_watch(&self.mount);
-        self.check("restart");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The bytes of each message as version 0.11 sends them, and damaged ones.
+//! The bytes of each message as the last release sends them, and damaged ones.
 
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@ use crate::fixture::Inotifywait;
 
 #[test]
 fn what_the_last_release_has_buffered_is_seen_after_a_take_over() {
-    let Some(release) = LastRelease::for_take_over() else { return };
+    let Some(release) = LastRelease::find() else { return };
     let server = Znoded::start();
     let address = server.address();
     let mut mount = release.mount(&address, &[]);
@@ -39,7 +39,7 @@ fn what_the_last_release_has_buffered_is_seen_after_a_take_over() {
 }
 
 #[test]
-fn quick_writers_cost_one_commit_and_at_most_one_request_more_than_in_the_last_release() {
+fn quick_writers_cost_one_commit_and_no_more_requests_than_in_the_last_release() {
     let Some(release) = LastRelease::find() else { return };
     let server = Znoded::start();
     let mounts = [release.mount(&server.address(), &[]), server.mount(&[])];
@@ -55,7 +55,6 @@ fn quick_writers_cost_one_commit_and_at_most_one_request_more_than_in_the_last_r
             };
             (0..10).map(cost).min().unwrap()
         });
-        // The open makes sure that the name still belongs to the file.
-        assert!(new.0 == 1 && new.1 <= old.1 + 1, "{script}: {new:?} after {old:?}");
+        assert!(new.0 == 1 && new.1 <= old.1, "{script}: {new:?} after {old:?}");
     }
 }

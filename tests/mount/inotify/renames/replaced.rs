@@ -303,7 +303,7 @@ fn a_reader_keeps_its_file_after_an_outage() {
 
 #[test]
 fn a_reader_keeps_its_file_beside_the_last_release() {
-    let Some(release) = LastRelease::for_take_over() else { return };
+    let Some(release) = LastRelease::find() else { return };
     let server = Znoded::start();
     let [mut here, there] = [(); 2].map(|()| release.mount(&server.address(), &[]));
     let reader = open_old(&here, &there);

@@ -166,7 +166,7 @@ fn a_retry_of_only_the_rename_publishes_no_old_value_and_lists_the_remedy() {
 
 #[test]
 fn a_file_stays_refused_in_take_overs_with_the_last_release() {
-    let Some(release) = LastRelease::for_take_over() else { return };
+    let Some(release) = LastRelease::find() else { return };
     let server = Znoded::start();
     let mut mount = release.mount(&server.address(), &[]);
     mount.sh("echo good > f").ok();

@@ -188,7 +188,7 @@ fn a_mistyped_password_is_refused_on_zookeeper() {
 
 #[test]
 fn a_mistyped_password_is_refused_in_an_upgrade() {
-    let Some(release) = LastRelease::for_take_over() else { return };
+    let Some(release) = LastRelease::find() else { return };
     let server = Znoded::start();
     let directory = Directory::new();
     let mount = release.mount(&server.address(), &[&password(&directory, "right")]);

@@ -1,9 +1,8 @@
-//! Programs keep everything when a mount is taken over, and when another release refuses to.
+//! Programs keep everything when a mount is taken over, also by another release.
 
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -75,35 +74,24 @@ fn programs_keep_everything(predecessor: &Path, take_over: impl FnOnce(&mut Moun
     wait_until("the lock has ended with its holder", LIMIT, || client.stat("/kept").is_none());
 }
 
-/// Runs a take-over that must fail, and returns its message.
-fn refusal(successor: &Path, mount: &Mount, source: &str) -> String {
-    let mut command = Command::new(successor);
-    let output = command.args(["--take-over", source]).arg(mount.join("")).output().unwrap();
-    assert_eq!(output.status.code(), Some(1));
-    String::from_utf8(output.stderr).unwrap()
-}
-
 #[test]
 fn a_take_over_keeps_locks_fences_files_and_watchers() {
     programs_keep_everything(&binary("znode-mount"), |mount, source| mount.take_over(&[source]));
 }
 
-/// The state of 0.11 has another version. With a later last release, this take-over must succeed.
 #[test]
-fn a_mount_of_the_last_release_serves_on_until_its_restart() {
+fn an_upgrade_from_the_last_release_keeps_everything() {
     let Some(release) = LastRelease::find() else { return };
     programs_keep_everything(&release.binary("znode-mount"), |mount, source| {
-        let message = refusal(&binary("znode-mount"), mount, source);
-        assert!(message.contains("restart the mount"), "{message}");
+        mount.take_over(&[source]);
     });
 }
 
 #[test]
-fn the_last_release_refuses_a_rollback_and_the_mount_serves_on() {
+fn a_rollback_to_the_last_release_keeps_everything() {
     let Some(release) = LastRelease::find() else { return };
     programs_keep_everything(&binary("znode-mount"), |mount, source| {
-        let message = refusal(&release.binary("znode-mount"), mount, source);
-        assert!(message.contains("its state has version 2"), "{message}");
+        mount.take_over_by(&release.binary("znode-mount"), &[source]);
     });
 }
 
