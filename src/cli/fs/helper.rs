@@ -123,8 +123,8 @@ fn serve(request: Request, file: Option<OwnedFd>, socket: OwnedFd) {
     }
 }
 
-/// systemd sends SIGTERM to every process of a service, and a mount of 0.11 names this one as the
-/// holder. In both cases the lock must last until the job has handled the signal.
+/// systemd sends SIGTERM to every process of a service, but the lock must last until the job has
+/// handled the signal.
 fn pass_signals_to(parent: Pid) {
     let signals =
         SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT]);

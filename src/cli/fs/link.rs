@@ -82,8 +82,7 @@ pub enum LockReply {
     Opened,
     Locked {
         session_timeout: Duration,
-        /// `None` if the mount is too old to tell.
-        fencing_token: Option<u64>,
+        fencing_token: u64,
     },
     /// Another holder has the lock, and the deadline has passed.
     Conflict,

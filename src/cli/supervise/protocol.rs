@@ -24,8 +24,8 @@ pub struct Plan {
     pub locked_file: Option<RawFd>,
 }
 
-/// Variables that are known only once the job has its lock. `None` removes an inherited one.
-pub type LateVariables = Vec<(String, Option<String>)>;
+/// Variables that are known only once the job has its lock.
+pub type LateVariables = Vec<(String, String)>;
 
 /// The processes whose exit ends a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

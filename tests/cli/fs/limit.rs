@@ -1,7 +1,7 @@
 //! `znode fs flock --limit`, and the fencing token.
 
 use nix::sys::signal::Signal;
-use znodefs_tests::{Background, Server, Znoded, wait_until};
+use znodefs_tests::{Background, wait_until};
 
 use crate::hosts::{Hosts, SHORT_SESSION, SOON, assert_handover, soft_and_hard};
 

@@ -128,12 +128,10 @@ fn suffixes_work_and_an_ephemeral_file_stays_so(hosts: &mut Hosts) {
     assert_eq!(hosts.remote("cat q/job-*; ls -A q | wc -l"), "1\n2\n2\n");
 
     hosts.sh("znode fs write m@eph echo a; chmod 640 m; znode fs write m@eph echo b").ok();
-    // A mount of 0.11 refuses this, since the file would become permanent there.
-    let plain = hosts.sh("znode fs write m echo b");
-    assert!(plain.code == 0 || plain.stderr.contains("add @eph"), "{plain:?}");
+    hosts.sh("znode fs write m echo c").ok();
     hosts.there.sh("znode fs write m@eph echo d").says_only(1, &["another host"]);
     hosts.sh("znode fs write p@pid=$$ echo e").says_only(1, &["@pid"]);
-    assert_eq!(hosts.remote("cat m; stat -c %a m"), "b\n640\n");
+    assert_eq!(hosts.remote("cat m; stat -c %a m"), "c\n640\n");
     hosts.restart(Signal::SIGTERM);
     assert_eq!(hosts.remote("ls -A"), "q\nzookeeper\n");
 }

@@ -17,7 +17,7 @@ use crate::cli::failure::{Failure, print_message};
 use crate::cli::fs::keys;
 use crate::cli::fs::link::{Connection, Lock, LockReply, Record, RecordReply, Unlock};
 use crate::cli::supervise::child::{ChildCommand, CommandLine, EXIT_LOST, JobLock};
-use crate::cli::supervise::protocol::{Extent, LateVariables};
+use crate::cli::supervise::protocol::Extent;
 use crate::cli::supervise::signals::Signals;
 use crate::cli::supervise::{channel, sleep_until};
 
@@ -182,7 +182,7 @@ impl FlockCommand {
                     child = Some(self.prepare(&job, &notices, file)?);
                 }
                 ((LockReply::Locked { session_timeout, fencing_token }, _), Some(child)) => {
-                    child.begin(self.variables(fencing_token));
+                    child.begin(vec![("ZNODE_LOCK_ZXID".into(), fencing_token.to_string())]);
                     return self.run_job(helper, child, session_timeout, signals).await;
                 }
                 ((LockReply::Skipped, _), _) => return Ok(End::Code(0)),
@@ -219,14 +219,6 @@ impl FlockCommand {
             self.say(&format!("another process holds the lock{names}"));
         }
         Ok(End::Code(self.conflict_exit_code))
-    }
-
-    fn variables(&self, fencing_token: Option<u64>) -> LateVariables {
-        if fencing_token.is_none() && tracing::enabled!(tracing::Level::INFO) {
-            self.say("ZNODE_LOCK_ZXID is not set: the mount is older than this znode (restart the mount)");
-        }
-        // The token of an outer lock must not pass for ours.
-        vec![("ZNODE_LOCK_ZXID".into(), fencing_token.map(|token| token.to_string()))]
     }
 
     fn prepare(

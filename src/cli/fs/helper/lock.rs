@@ -75,7 +75,7 @@ impl Confirmation {
 
 enum Attempt {
     /// With the fencing token.
-    Confirmed(Confirmation, Option<u64>),
+    Confirmed(Confirmation, u64),
     /// No job starts.
     Over(LockReply),
 }
@@ -174,10 +174,7 @@ impl Lock {
     }
 
     fn acquire(&self, request: &link::Lock, replier: &Replier<link::Lock>) -> Result<Attempt> {
-        let has_token = match prepare_lock(&self.file, &request.program, request.limit).to("lock") {
-            Err(error) if error.is(Errno::ENOTTY) && request.limit == 1 => false,
-            prepared => prepared.map(|()| true)?,
-        };
+        prepare_lock(&self.file, &request.program, request.limit).to("lock")?;
         if !self.take(request, replier)? {
             return Ok(Attempt::Over(LockReply::Conflict));
         }
@@ -197,9 +194,9 @@ impl Lock {
         }
         // Side by side, so that they share a round trip.
         std::thread::scope(|scope| {
-            let token = has_token.then(|| scope.spawn(|| fencing_token(&self.file)));
+            let token = scope.spawn(|| fencing_token(&self.file));
             let confirmation = self.confirm()?;
-            let token = token.and_then(|thread| thread.join().ok()).transpose();
+            let token = token.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             Ok(Attempt::Confirmed(confirmation, token.to("confirm the lock")?))
         })
     }

@@ -18,7 +18,7 @@ use super::{Context, Error, Result};
 
 /// The kernel's limit of symbolic links in a path.
 pub const LINKS_MAX: usize = 40;
-/// Ends an endless input if the mount does not tell its own limit, which is lower unless it was raised.
+/// Ends an endless input if the caller can open no directory in which to ask for the mount's limit.
 const VALUE_LENGTH_MAX: u64 = 128 << 20;
 const ROOT_INODE: u64 = 1;
 
@@ -113,20 +113,13 @@ impl Directory {
         self.status()?.ok_or_else(|| Error::Refused(reason.into()))
     }
 
-    pub fn value_length_max(&self) -> u64 {
-        self.ask_value_length_max().unwrap_or(VALUE_LENGTH_MAX)
-    }
-
-    /// Returns false for a mount of 0.11, on which a rename makes its target permanent.
-    pub fn keeps_lifetimes(&self) -> bool {
-        self.ask_value_length_max().is_ok()
-    }
-
-    fn ask_value_length_max(&self) -> std::io::Result<u64> {
+    pub fn value_length_max(&self) -> Result<u64> {
         // Every user may open `@status`, also in an outage.
         let status = self.status().ok().flatten();
-        let asked = File::open(path_of(status.as_ref().map_or(&self.file, |status| &status.0)));
-        mount_request::value_length_max(&asked?)
+        match File::open(path_of(status.as_ref().map_or(&self.file, |status| &status.0))) {
+            Ok(directory) => mount_request::value_length_max(&directory).to("ask the mount"),
+            Err(_) => Ok(VALUE_LENGTH_MAX),
+        }
     }
 }
 

@@ -60,7 +60,7 @@ pub fn check(path: &Path) -> Result<u64> {
     if path.file_name().and_then(|name| split_suffix(name.to_str()?)).is_some() {
         return Err(Error::Refused("has a suffix (leave it out: the file is ephemeral)".into()));
     }
-    Ok(Directory::nearest(path.parent().unwrap_or(path))?.0.value_length_max())
+    Directory::nearest(path.parent().unwrap_or(path))?.0.value_length_max()
 }
 
 /// Creates the file, and creates it again in each new session. Fails if another client deletes it.

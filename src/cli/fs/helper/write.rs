@@ -33,7 +33,7 @@ pub fn is_temporary(name: &OsStr) -> bool {
 
 /// Finds the mistakes that should keep the command from running. Returns the longest value.
 pub fn check(path: &Path) -> Result<u64> {
-    Ok(Target::of(path)?.directory.value_length_max())
+    Target::of(path)?.directory.value_length_max()
 }
 
 pub fn store(path: &Path, value: &File) -> Result<()> {
@@ -58,7 +58,6 @@ struct Target {
     path: PathBuf,
     /// The file to replace; `None` with `@seq`.
     existing: Option<PathBuf>,
-    has_suffix: bool,
 }
 
 impl Target {
@@ -66,7 +65,7 @@ impl Target {
         let (directory, name) = Directory::of_file(path)?;
         let path = directory.path().join(&name);
         let Some((plain, suffixes)) = name.to_str().and_then(names::split_suffix) else {
-            return Ok(Target { directory, existing: Some(path.clone()), path, has_suffix: false });
+            return Ok(Target { directory, existing: Some(path.clone()), path });
         };
 
         let keys = || suffix::keys(suffixes);
@@ -75,18 +74,12 @@ impl Target {
             return Err(Error::Refused(reason));
         }
         let existing = keys().all(|key| key != "seq").then(|| directory.path().join(plain));
-        Ok(Target { directory, path, existing, has_suffix: true })
+        Ok(Target { directory, path, existing })
     }
 
     fn replace(&self, value: &File) -> Result<()> {
         let old = self.read_old()?;
         let is_ephemeral = old.as_ref().is_some_and(|old| old.is_ephemeral);
-        let keeps_znode = is_ephemeral && self.directory.keeps_lifetimes();
-        if !self.has_suffix && is_ephemeral && !keeps_znode {
-            let reason = "is ephemeral, and would become permanent (add @eph to the name)";
-            return Err(Error::Refused(reason.into()));
-        }
-
         let (file, mut temporary) = self.create_temporary(old.as_ref())?;
         if let Some(old) = &old {
             old.apply(&temporary)?;
@@ -97,7 +90,7 @@ impl Target {
         let is_new = old.is_none() && self.existing.is_some();
         let flags = if is_new { RenameFlags::RENAME_NOREPLACE } else { RenameFlags::empty() };
         // A rename to `@eph` makes a new znode, which would outlive the command of `fs register`.
-        let own = self.existing.as_ref().filter(|plain| keeps_znode && self.is_alias_of(plain));
+        let own = self.existing.as_ref().filter(|plain| is_ephemeral && self.is_alias_of(plain));
         match renameat2(AT_FDCWD, &*temporary, AT_FDCWD, own.unwrap_or(&self.path), flags) {
             Err(Errno::ETIMEDOUT) => {
                 let reason = "no answer from the servers; the value may have been stored";

@@ -160,14 +160,7 @@ fn run_program(plan: &Plan, gate: &UnixStream, mask: SigSet) -> io::Result<!> {
 
     let (program, arguments) = plan.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut command = Command::new(program);
-    command.args(arguments).envs(plan.environment.iter().cloned());
-    for (name, value) in variables {
-        match value {
-            Some(value) => command.env(name, value),
-            None => command.env_remove(name),
-        };
-    }
-    Err(command.exec())
+    Err(command.args(arguments).envs(plan.environment.iter().cloned()).envs(variables).exec())
 }
 
 fn close(descriptors: impl Iterator<Item = RawFd>) {
