@@ -450,7 +450,6 @@ impl Driver {
         match message {
             Message::Packet(packet) => self.on_packet(connection, packet),
             Message::Lease(message) => self.on_lease_message(Route::Quorum(connection), message),
-            Message::AnswersReports => Ok(()),
             Message::Identity(identity) => self.on_identity(connection, identity),
             Message::SnapshotBegin { zxid } => {
                 let seed = self.environment.random_number().map_err(FatalError::Random)?;

@@ -46,9 +46,6 @@ pub enum Message {
     /// From the leader.
     SnapshotBlock(Bytes),
     Packet(Packet),
-    /// From the leader, before UPTODATE: it answers `Report`s. A learner of 0.11 serves without
-    /// leases unless it gets this. Later ones always report, and ignore it.
-    AnswersReports,
     Lease(LeaseMessage),
 }
 

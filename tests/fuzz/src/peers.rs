@@ -307,7 +307,7 @@ impl World {
                 self.messages.extend(self.messages.get(usize::from(message) % count).cloned());
             }
             Step::Packet { connection, back, packet } => {
-                let payload = harness::Message::from(packet).encode().expect("a packet");
+                let payload = harness::Message::Packet(packet.into()).encode().expect("a packet");
                 self.send(connection, back, payload);
             }
             Step::Message { connection, back, payload } => {

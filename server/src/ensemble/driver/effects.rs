@@ -187,7 +187,7 @@ impl Driver {
         if matches!(packet, Packet::Diff { .. } | Packet::Trunc { .. }) {
             self.shared.metrics.learners_sent_log.add(to.len() as u64);
         }
-        self.before_sending(to, &packet)?;
+        self.before_sending(to, &packet);
         match packet {
             Packet::Proposal { entries } if payload_bytes(&entries) > ENTRY_BYTES_MAX => {
                 split(&entries).try_for_each(|entries| {
@@ -203,7 +203,7 @@ impl Driver {
         }
     }
 
-    pub(super) fn send_whole(&mut self, to: &[PeerConnectionId], message: Message) -> CoreResult {
+    fn send_whole(&mut self, to: &[PeerConnectionId], message: Message) -> CoreResult {
         message
             .encode_into(&mut self.encoded)
             .map_err(|error| FatalError::Encode("a packet", error))?;

@@ -45,21 +45,12 @@ impl Driver {
     }
 
     /// Takes note of a packet before it is sent.
-    pub(super) fn before_sending(
-        &mut self,
-        to: &[PeerConnectionId],
-        packet: &Packet,
-    ) -> CoreResult {
-        match *packet {
-            Packet::UpToDate { .. } => return self.send_whole(to, Message::AnswersReports),
-            Packet::Ping { sequence, .. } => {
-                for &PeerConnectionId(connection) in to {
-                    self.tell_leases(Event::PingSent { connection, sequence });
-                }
+    pub(super) fn before_sending(&mut self, to: &[PeerConnectionId], packet: &Packet) {
+        if let Packet::Ping { sequence, .. } = *packet {
+            for &PeerConnectionId(connection) in to {
+                self.tell_leases(Event::PingSent { connection, sequence });
             }
-            _ => {}
         }
-        Ok(())
     }
 
     pub(super) fn on_lease_message(&mut self, route: Route, message: LeaseMessage) -> CoreResult {

@@ -7,7 +7,6 @@
 //! |---|---|
 //! | `Ping::peer_timeout_ms` | the timeout of session 0 in `touched` |
 //! | `LogsMoves` | `Revalidate`: session 0 is valid, and its timeout is the predecessor |
-//! | `AnswersReports` | `Revalidate`: session 0 is not valid, and its timeout is 1 |
 //! | `SyncToken::Session` | a token from 2^48 on |
 //! | `Heartbeat` | an observer's notification with a blank vote in round 0. Rounds begin with 1 |
 //! | `Lease` | the byte 0xf0, with which no other message begins, and then its record |
@@ -120,11 +119,6 @@ impl Message {
             Message::SnapshotBegin { zxid } => MessageRecord::SnapshotBegin { zxid },
             Message::SnapshotBlock(block) => MessageRecord::SnapshotBlock(block),
             Message::Packet(packet) => MessageRecord::Packet(packet.into()),
-            Message::AnswersReports => MessageRecord::Packet(PacketRecord::Revalidate {
-                session_id: NO_SESSION,
-                timeout_ms: 1,
-                valid: Some(false),
-            }),
             Message::Lease(message) => return encode_lease(&message, out),
         };
         codec::encode_into(&record, out)
@@ -139,7 +133,7 @@ impl Message {
             MessageRecord::Identity(identity) => Message::Identity(identity),
             MessageRecord::SnapshotBegin { zxid } => Message::SnapshotBegin { zxid },
             MessageRecord::SnapshotBlock(block) => Message::SnapshotBlock(block),
-            MessageRecord::Packet(record) => record.into(),
+            MessageRecord::Packet(record) => Message::Packet(record.into()),
         })
     }
 }
@@ -227,10 +221,10 @@ impl From<Packet> for PacketRecord {
     }
 }
 
-impl From<PacketRecord> for Message {
-    fn from(record: PacketRecord) -> Message {
+impl From<PacketRecord> for Packet {
+    fn from(record: PacketRecord) -> Packet {
         use PacketRecord as Record;
-        Message::Packet(match record {
+        match record {
             Record::FollowerInfo(info) => Packet::FollowerInfo(info),
             Record::ObserverInfo(info) => Packet::ObserverInfo(info),
             Record::LeaderInfo { epoch, counts } => Packet::LeaderInfo { epoch, counts },
@@ -256,9 +250,6 @@ impl From<PacketRecord> for Message {
             Record::Revalidate { session_id: NO_SESSION, timeout_ms, valid: Some(true) } => {
                 Packet::LogsMoves { predecessor: Epoch(timeout_ms.cast_unsigned()) }
             }
-            Record::Revalidate { session_id: NO_SESSION, timeout_ms: 1, valid: Some(false) } => {
-                return Message::AnswersReports;
-            }
             Record::Revalidate { session_id, timeout_ms, valid: None } => {
                 Packet::Revalidate { session_id, timeout_ms }
             }
@@ -269,6 +260,6 @@ impl From<PacketRecord> for Message {
                 let session = session_token(SessionId(token.cast_signed()));
                 Packet::Sync { token: session.unwrap_or(SyncToken::Serial(token)) }
             }
-        })
+        }
     }
 }

@@ -67,7 +67,6 @@ fn messages() -> Vec<(Message, Vec<u8>)> {
         (Message::Identity(identity), [&[0][..], &[3; 16], &[5; 32]].concat()),
         (Message::SnapshotBegin { zxid: Zxid(9) }, vec![1, 18]),
         (Message::SnapshotBlock(Bytes::from_static(b"x")), vec![2, 1, b'x']),
-        (Message::AnswersReports, vec![3, 14, 0, 2, 1, 0]),
     ];
     all.extend(packets().into_iter().map(|(one, bytes)| (Message::Packet(one), bytes.into())));
     all.extend(lease_messages().map(|(one, bytes)| (Message::Lease(one), bytes.into())));
