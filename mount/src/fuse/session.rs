@@ -163,23 +163,19 @@ impl Service for ClientService {
 enum Servers {
     #[default]
     Znoded,
-    /// A `znoded` whose filter has overflowed. The client reports the loss of the filter next,
-    /// which must not be taken as a sign of Apache ZooKeeper.
-    Overflowing,
     Apache,
 }
 
 impl Servers {
     fn learn(&mut self, news: &FilterNews<'_>) {
-        *self = match (*self, news) {
-            (_, FilterNews::Overflowed) => Servers::Overflowing,
+        match news {
             // Only `znoded` has a filter that can overflow, or sends details.
-            (Servers::Overflowing, _) | (_, FilterNews::Detail(_)) => Servers::Znoded,
-            (_, FilterNews::IsFiltered(false)) => Servers::Apache,
+            FilterNews::Overflowed | FilterNews::Detail(_) => *self = Servers::Znoded,
+            FilterNews::IsFiltered(false) => *self = Servers::Apache,
             // `IsFiltered(true)` does not prove `znoded`: the client also reports it while
             // disconnected.
-            (known, _) => known,
-        };
+            _ => {}
+        }
     }
 }
 

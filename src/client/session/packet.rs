@@ -82,12 +82,9 @@ impl<T> ClientSession<T> {
     ) -> Result<(), String> {
         let mut event = WatchedEvent::decode(header.zxid, decoder)
             .map_err(|error| format!("malformed event: {error}"))?;
-        let is_overflow = [filter::PATH, filter::WIDENED_PATH].contains(&&*event.path);
-        if self.watches.filter.is_some() && is_overflow && event.zxid.is_none() {
+        let is_overflow = event.path == filter::WIDENED_PATH && event.zxid.is_none();
+        if self.watches.filter.is_some() && is_overflow {
             handler.deliver(Delivery::Filter(FilterNews::Overflowed));
-            if event.path == filter::PATH {
-                handler.deliver(Delivery::Filter(FilterNews::IsFiltered(false)));
-            }
             return Ok(());
         }
         self.record_event_zxid(header.zxid);
