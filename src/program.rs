@@ -19,6 +19,7 @@ pub mod http;
 pub mod log;
 pub mod memory;
 pub mod metrics;
+#[doc(hidden)]
 pub mod mount_table;
 #[doc(hidden)]
 pub mod mounted;

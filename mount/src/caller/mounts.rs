@@ -4,36 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use procfs_core::process::MountInfo;
-use znodefs::program::mount_table::unescape;
+use znodefs::program::mount_table::{MountEntry, parse_containing};
 use znodefs_mount_core::kernel::{RawPid, ThreadId};
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct MountEntry {
-    pub mountpoint: PathBuf,
-    /// The device number (major, minor) of the file system.
-    pub device: (u32, u32),
-    /// The directory of the file system that the mount shows: `/`, unless it is a bind mount.
-    pub root: PathBuf,
-    pub is_read_only: bool,
-    /// The type, such as `fuse.znodefs`.
-    pub kind: String,
-    /// The source, such as the server list.
-    pub source_name: String,
-    /// The options of the file system.
-    options: HashMap<String, Option<String>>,
-}
-
-impl MountEntry {
-    /// Returns the user and the group that have made a FUSE mount.
-    pub(crate) fn owner(&self) -> Option<(u32, u32)> {
-        Some((self.option("user_id")?.parse().ok()?, self.option("group_id")?.parse().ok()?))
-    }
-
-    fn option(&self, name: &str) -> Option<&str> {
-        self.options.get(name)?.as_deref()
-    }
-}
 
 /// The autofs mount at or above a mountpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,7 +88,7 @@ fn entries(containing: &str) -> Vec<MountEntry> {
 
 fn entries_of(process: &Path, containing: &str) -> Vec<MountEntry> {
     let table = std::fs::read(process.join("mountinfo")).unwrap_or_default();
-    parse_containing(&String::from_utf8_lossy(&table), containing)
+    parse_containing(&table, containing)
 }
 
 /// Returns whether a thread's namespace has a bind mount of a file with this name on a device.
@@ -124,7 +96,7 @@ pub(crate) fn has_bind_mount(thread: ThreadId, device: u64, name: &str) -> bool 
     let table = super::read_proc(thread, "mountinfo").unwrap_or_default();
     let field = device_field((libc::major(device), libc::minor(device)));
     // The kernel appends `//deleted` to the path of a dentry that it has dropped.
-    parse_containing(&table.replace("//deleted ", " "), &field).iter().any(|entry| {
+    parse_containing(table.replace("//deleted ", " ").as_bytes(), &field).iter().any(|entry| {
         libc::makedev(entry.device.0, entry.device.1) == device && entry.root.ends_with(name)
     })
 }
@@ -146,34 +118,10 @@ impl Devices {
         *self.found.entry(mount).or_insert_with(|| {
             let start = format!("{mount} ");
             let line = self.table.lines().find(|line| line.starts_with(&start))?;
-            let (major, minor) = parse(line).pop()?.device;
+            let (major, minor) = parse_containing(line.as_bytes(), &start).pop()?.device;
             Some(libc::makedev(major, minor))
         })
     }
-}
-
-/// Parses only the lines that contain a text. A machine can have thousands of mounts, and each start
-/// reads the table several times.
-fn parse_containing(table: &str, text: &str) -> Vec<MountEntry> {
-    table.lines().filter(|line| line.contains(text)).flat_map(parse).collect()
-}
-
-/// Parses the lines of proc_pid_mountinfo(5), and ignores invalid ones.
-fn parse(text: &str) -> Vec<MountEntry> {
-    let entry = |line| {
-        let info = MountInfo::from_line(line).ok()?;
-        let (major, minor) = info.majmin.split_once(':')?;
-        Some(MountEntry {
-            device: (major.parse().ok()?, minor.parse().ok()?),
-            root: unescape(&info.root).into(),
-            mountpoint: unescape(info.mount_point.to_str()?).into(),
-            is_read_only: info.mount_options.contains_key("ro"),
-            kind: info.fs_type,
-            source_name: unescape(info.mount_source.as_deref().unwrap_or("none")),
-            options: info.super_options,
-        })
-    };
-    text.lines().filter_map(entry).collect()
 }
 
 #[cfg(test)]
@@ -182,30 +130,16 @@ mod tests {
 
     #[test]
     fn the_automount_at_or_above_a_mountpoint_is_found() {
-        let entries = parse(
-            "1 0 0:1 / /mnt/zk rw - autofs systemd-1 rw,fd=5,pgrp=1,timeout=600,direct\n\
+        let entries = parse_containing(
+            b"1 0 0:1 / /mnt/zk rw - autofs systemd-1 rw,fd=5,pgrp=1,timeout=600,direct\n\
              2 1 0:2 / /mnt/zk rw - fuse.znodefs a:1 rw\n\
              3 0 0:3 / /net rw - autofs map rw,fd=6,pgrp=77,timeout=0,indirect\n",
+            "",
         );
         let of = |path| Automount::among(&entries, Path::new(path));
         let idle_timeout = Some(Duration::from_secs(600));
         assert_eq!(of("/mnt/zk"), Some(Automount { group: 1, idle_timeout }));
         assert_eq!(of("/net/zk"), Some(Automount { group: 77, idle_timeout: None }));
         assert_eq!(of("/mnt/zk2"), None);
-    }
-
-    #[test]
-    fn mountinfo_is_parsed_with_escapes_and_optional_fields() {
-        let text = "36 35 98:0 /mnt1 /mnt\\040two rw,noatime master:1 shared:7 - ext4 /dev/root rw\n\
-                    nonsense\n\
-                    41 36 0:52 / /tree rw,nosuid - fuse.znodefs a:1,b:2/x\\134y rw,user_id=0\n";
-        let entries = parse(text);
-        assert_eq!(entries.len(), 2);
-        assert_eq!(entries[0].mountpoint, Path::new("/mnt two"));
-        assert_eq!(entries[0].root, Path::new("/mnt1"));
-        assert_eq!(entries[0].device, (98, 0));
-        assert_eq!(entries[0].kind, "ext4");
-        assert_eq!(entries[1].kind, "fuse.znodefs");
-        assert_eq!(entries[1].source_name, "a:1,b:2/x\\y");
     }
 }

@@ -12,8 +12,9 @@ use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 use nix::sys::statfs::fstatfs;
 use rustix::fs::{AtFlags, StatxFlags, statx};
+use znodefs::program::mount_table::MountEntry;
 
-use crate::caller::mounts::{MountEntry, foreign_mounts_of, mounts_of};
+use crate::caller::mounts::{foreign_mounts_of, mounts_of};
 use crate::kernel::Timer;
 use crate::kernel::mutex::Mutex;
 use crate::kernel::system::SystemTimer;

@@ -16,9 +16,10 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{AccessFlags, ForkResult, access, fork, geteuid};
+use znodefs::program::mount_table::MountEntry;
 
 use super::cli::{Access, Options};
-use crate::caller::mounts::{MountEntry, mounts_at};
+use crate::caller::mounts::mounts_at;
 use crate::process::kernel_mount::{FUSE_DEVICE, find_fusermount};
 use crate::process::{channel, kernel_mount};
 

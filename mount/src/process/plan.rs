@@ -11,11 +11,11 @@ use nix::unistd::{AccessFlags, access};
 use znodefs::Credential;
 use znodefs::connection::{IdentityFiles, MOUNT_CERTIFICATE_FILE, SettingError};
 use znodefs::program::log::{self, LogTarget, open_log_file};
+use znodefs::program::mount_table::MountEntry;
 use znodefs::tls::{ClientTls, role_of};
 use znodefs::wire::role::{self, Role};
 
 use super::cli::{Access, Invocation, MountSource};
-use crate::caller::mounts::MountEntry;
 use crate::caller::process::Proc;
 use crate::kernel::system::SystemTimer;
 use crate::ops::Filesystem;

@@ -11,6 +11,7 @@ use futures_util::future::OptionFuture;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use znodefs::client::ConnectString;
+use znodefs::program::mount_table::MountEntry;
 use znodefs::program::service_manager;
 use znodefs_mount_core::kernel::ThreadId;
 
@@ -28,7 +29,7 @@ use super::take_over::predecessor::{self, ServingMount, TakeOverListener};
 use super::take_over::successor::{self, TakenOver};
 use super::{idle, mountpoint, session};
 use crate::caller::Capability;
-use crate::caller::mounts::{Automount, MountEntry, mounts_at};
+use crate::caller::mounts::{Automount, mounts_at};
 use crate::caller::process::Proc;
 use crate::caller::processes::Processes;
 use crate::fuse::session::{ClientService, EventStream};

@@ -7,6 +7,7 @@ use std::time::UNIX_EPOCH;
 
 use nix::sys::utsname::uname;
 use nix::unistd::{User, geteuid};
+use znodefs::program::mount_table::znodefs_mounts;
 
 use super::host_name::HostName;
 use crate::cli::failure::Failure;
@@ -63,12 +64,8 @@ pub fn check_mount_options(options: &str) -> Result<(), Failure> {
 
 /// Returns where znodefs is mounted.
 pub fn mountpoints() -> Vec<String> {
-    let table = std::fs::read("/proc/self/mounts").unwrap_or_default();
-    let mountpoint = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
-        [_, path, "fuse.znodefs", ..] => Some(path.replace("\\040", " ").replace("\\134", "\\")),
-        _ => None,
-    };
-    String::from_utf8_lossy(&table).lines().filter_map(mountpoint).collect()
+    let mounts = znodefs_mounts().into_iter();
+    mounts.filter_map(|mount| mount.mountpoint.into_os_string().into_string().ok()).collect()
 }
 
 pub fn is_connected(mountpoint: &str) -> bool {

@@ -4,9 +4,10 @@
 use std::path::Path;
 
 use anyhow::{Result, bail};
+use znodefs::program::mount_table::MountEntry;
 use znodefs_mount_core::kernel::RawPid;
 
-use crate::caller::mounts::{MountEntry, mounts_at, mounts_of};
+use crate::caller::mounts::{mounts_at, mounts_of};
 use crate::caller::namespaces::{ServiceUnit, notifies_service_manager};
 
 /// Fails for a bind mount. Events, stored fences and the unmount depend on the mountpoint.

@@ -8,13 +8,13 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use nix::unistd::{Gid, Uid, geteuid, setgroups, setresgid, setresuid};
 use tokio::time::{Instant, sleep, timeout_at};
 use znodefs::client::{Client, ConnectString};
+use znodefs::program::mount_table::MountEntry;
 use znodefs::{SessionId, Zxid};
 
 use super::gap::{Backlog, Gap, Recording};
 use super::predecessor::ServingMount;
 use super::probe::{ProbeSession, other_ensemble};
 use super::{Fixed, Handover, Offer, VERSION, place, rights};
-use crate::caller::mounts::MountEntry;
 use crate::fuse::session::{ClientService, EventStream, RootEvents, follow_again};
 use crate::fuse::take_over::Successor;
 use crate::inotify::supervisor::{ReplayHelper, WatchRefusal};

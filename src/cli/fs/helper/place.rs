@@ -4,7 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
 use znodefs::mount_request;
-use znodefs::program::mount_table::unescape_bytes;
+use znodefs::program::mount_table::{MountEntry, parse_containing};
 
 use super::{Context, Error, Result};
 
@@ -38,8 +38,9 @@ impl Directory {
     fn of(file: File) -> Result<Directory> {
         let mount = MountId::of(&file)?;
         let table = std::fs::read("/proc/self/mountinfo").to("read /proc")?;
-        let root = match TableEntry::find(&table, &mount) {
-            Some(entry) => entry.root()?,
+        let mut entries = parse_containing(&table, &mount.0).into_iter();
+        let root = match entries.find(|entry| entry.id.to_string() == mount.0) {
+            Some(entry) => root_of(entry)?,
             None => root_in_other_namespace(&file, &mount)?,
         };
         Ok(Directory { file, mount, root })
@@ -170,36 +171,20 @@ impl MountId {
     }
 }
 
-/// A line of proc_pid_mountinfo(5), whose paths need not be UTF-8.
-struct TableEntry<'a> {
-    is_whole: bool,
-    mountpoint: PathBuf,
-    kind: &'a [u8],
-}
-
-impl<'a> TableEntry<'a> {
-    fn find(table: &'a [u8], mount: &MountId) -> Option<TableEntry<'a>> {
-        let mut lines = table.split(|byte| *byte == b'\n').map(|line| line.split(|b| *b == b' '));
-        let mut fields =
-            lines.find_map(|mut line| (line.next()? == mount.0.as_bytes()).then_some(line))?;
-        let is_whole = fields.nth(2)? == b"/";
-        let mountpoint = OsString::from_vec(unescape_bytes(fields.next()?)).into();
-        Some(TableEntry { is_whole, mountpoint, kind: fields.skip_while(|f| *f != b"-").nth(1)? })
-    }
-
-    fn root(self) -> Result<Option<PathBuf>> {
-        // `-o subtype` gives a mount another type.
-        let is_ours = self.kind == b"fuse.znodefs"
-            || (self.kind.starts_with(b"fuse.") && has_status(&self.mountpoint));
-        if is_ours { Ok(self.is_whole.then_some(self.mountpoint)) } else { Err(Error::NotOnMount) }
-    }
+/// Returns the path to the root of one of our mounts; `None` if it shows a subdirectory.
+fn root_of(entry: MountEntry) -> Result<Option<PathBuf>> {
+    // `-o subtype` gives a mount another type.
+    let is_ours = entry.kind == "fuse.znodefs"
+        || (entry.kind.starts_with("fuse.") && has_status(&entry.mountpoint));
+    let is_whole = entry.root == Path::new("/");
+    if is_ours { Ok(is_whole.then_some(entry.mountpoint)) } else { Err(Error::NotOnMount) }
 }
 
 fn has_status(root: &Path) -> bool {
     root.join("@status/session").exists()
 }
 
-/// Like [`TableEntry::root`] for a mount that our table lacks, as below `/proc/PID/root`.
+/// Like [`root_of`] for a mount that our table lacks, as below `/proc/PID/root`.
 fn root_in_other_namespace(directory: &File, mount: &MountId) -> Result<Option<PathBuf>> {
     let mut top = path_of(directory);
     if statfs(&top).to("ask the mount")?.filesystem_type() != FUSE_SUPER_MAGIC {
