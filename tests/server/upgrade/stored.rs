@@ -115,6 +115,19 @@ fn an_export_gives_the_same_values_permissions_and_files() {
     );
 }
 
+/// The newest item was taken before the export, so only the counter knows its number.
+#[test]
+fn an_exported_queue_goes_on_with_its_counter() {
+    in_samples_since(
+        12,
+        "mkdir new
+        serve new
+        znode import /queue < queue.export
+        znode export /queue | diff queue.export -
+        test $(znode create --sequential /queue/item- next) = /queue/item-0000000003",
+    );
+}
+
 #[test]
 fn a_mount_shows_the_same_files_and_respects_the_locks() {
     in_samples_since(
