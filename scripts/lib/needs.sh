@@ -16,7 +16,7 @@ short_programs() {
     sed -n '/^\[profile.short\]/,/^$/p' .config/nextest.toml | grep -o 'binary([a-z_]*)' | sed 's/binary(//; s/)//' | sort -u
 }
 
-# list_tests ARGUMENT…: prints the end-to-end tests that `cargo nextest run ARGUMENT…` would run, as PROGRAM::TEST.
+# list_tests ARGUMENT…: prints the tests that `cargo nextest run ARGUMENT…` would run, each after its program.
 list_tests() {
     local selection=()
     while [ $# -gt 0 ]; do
@@ -28,10 +28,10 @@ list_tests() {
         esac
         shift
     done
-    cargo nextest list --color never --message-format oneline "${selection[@]}" | sed -n 's/^znodefs-tests::\([a-z_]*\) /\1::/p'
+    cargo nextest list --color never --message-format oneline "${selection[@]}"
 }
 
-# install_needs FILE: installs or builds what the tests in a result of list_tests need.
+# install_needs FILE: installs or builds what the end-to-end tests in a file need, which has lines of PROGRAM::TEST.
 install_needs() {
     local tests=$1 packages=()
     any() { grep -Eq "$1" "$tests"; }
