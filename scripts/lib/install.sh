@@ -4,11 +4,14 @@
 # shellcheck source=/dev/null # it is checked on its own
 . "${BASH_SOURCE[0]%/*}/prerequisites.sh"
 
-# Runs a command and reports how long it took.
+# Runs a command and reports how long it took. If ZNODEFS_PHASES names a file, it gets a line with the seconds that
+# have passed, the CPU seconds in user and kernel mode, and the command.
 run() {
-    local start=$SECONDS code=0
+    local start=$SECONDS code=0 words=$*
+    local TIMEFORMAT="%0R %0U %0S ${0##*/}: ${words//[%$'\n']/ }"
     say "+ $*"
-    "$@" || code=$?
+    { time "$@" 2>&"$errors" {errors}>&- || code=$?; } {errors}>&2 2>>"${ZNODEFS_PHASES:-/dev/null}"
+    exec {errors}>&-
     say "= $((SECONDS - start)) s: ${*:1:3}"
     return $code
 }
