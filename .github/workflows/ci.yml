@@ -36,7 +36,6 @@ jobs:
           path: |
             /usr/local/cargo/registry
             target/debug
-            target/quickstart
             target/releases
             target/tools/bin
             target/tools/.crates*
