@@ -108,7 +108,7 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
-    /// Returns the negotiated session timeout.
+    /// Returns the session timeout on which a lease that begins now can rely.
     fn session_timeout(&self) -> Duration;
 
     /// Returns the connected server.

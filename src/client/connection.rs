@@ -69,6 +69,7 @@ pub(super) fn start(
         name: String::new(),
         search: None,
         session_timeout,
+        kept_timeout: None,
         tls: options.tls.clone(),
         established: Some(established),
         handler: DeliveryHandler::new(shared.clone(), sink),
@@ -77,6 +78,7 @@ pub(super) fn start(
     };
     if let Some((ticket, watched)) = resumed {
         driver.session.resume(ticket, watched);
+        driver.kept_timeout = ticket.keeps_timeout.then_some(ticket.timeout);
         if let Some((server, address)) = &ticket.first_server {
             dialer.start_with(server, *address);
             dialer.look_up_all();
@@ -123,6 +125,8 @@ struct ConnectionDriver {
     search: Option<LagSearch>,
     /// The requested session timeout.
     session_timeout: Duration,
+    /// The longer timeout of a ticket, which is requested instead until that long after `start`.
+    kept_timeout: Option<Duration>,
     tls: Option<ClientTls>,
     /// Notifies [`start`] of the first session.
     established: Option<oneshot::Sender<Result<(), Error>>>,
@@ -224,6 +228,9 @@ impl ConnectionDriver {
                     dialer.timeout()
                 };
                 self.session.doubts_server = candidate.is_remembered;
+                self.kept_timeout.take_if(|kept| *kept <= self.start.elapsed());
+                self.session.config.session_timeout =
+                    self.kept_timeout.unwrap_or(self.session_timeout);
                 self.session.connection_opened(self.now(), timeout);
                 let reason = self.serve(stream, &mut dialer).await;
                 let was_attached = self.session.is_attached();
@@ -234,7 +241,7 @@ impl ConnectionDriver {
                 }
                 self.search = None;
                 self.disconnected(&reason);
-                if self.session.is_probing() {
+                if self.session.is_probing() || reason == ConnectionFailure::NEW_TIMEOUT {
                     dialer.redial(candidate);
                 }
             }
@@ -341,6 +348,9 @@ impl ConnectionDriver {
         tokio::pin!(quorum);
         let mut is_settled = false;
         loop {
+            if self.may_shorten_timeout() {
+                return ConnectionFailure::NEW_TIMEOUT;
+            }
             self.take_submitted();
             if let Err(error) = self.write(&mut stream) {
                 return describe(&error);
@@ -389,6 +399,14 @@ impl ConnectionDriver {
                 return failure;
             }
         }
+    }
+
+    /// Returns whether a kept timeout has served its time, and no request would suffer from the
+    /// reconnection that replaces it. The protocol sets the timeout only in the handshake.
+    fn may_shorten_timeout(&self) -> bool {
+        self.kept_timeout.is_some_and(|kept| kept <= self.now())
+            && self.session.is_attached()
+            && self.session.waiting_since().is_none()
     }
 
     /// Starts or ends the search for a better server. Returns when to start it.
@@ -465,7 +483,8 @@ impl ConnectionDriver {
     /// Resets the timer only to an earlier time. Deadlines mostly move later, and waking up early
     /// is cheaper than resetting the timer on every message.
     fn set_timer(&self, timer: Pin<&mut Sleep>, search_at: Option<Duration>) {
-        let deadlines = [self.session.deadline(), self.session.next_look(), search_at];
+        let shorten_at = self.kept_timeout.filter(|kept| self.now() < *kept);
+        let deadlines = [self.session.deadline(), self.session.next_look(), search_at, shorten_at];
         let deadline = deadlines.into_iter().flatten().min();
         let deadline = self.start + deadline.unwrap_or(FAR_FUTURE);
         if timer.is_elapsed() || deadline < timer.deadline() {

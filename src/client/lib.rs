@@ -288,6 +288,7 @@ impl Client {
             last_zxid: self.last_zxid(),
             last_event_zxid: Zxid(status.last_event_zxid.load(Ordering::Relaxed)),
             first_server: None,
+            keeps_timeout: false,
         }
     }
 

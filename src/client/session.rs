@@ -106,7 +106,7 @@ enum SessionPhase {
 
 #[derive(Debug)]
 pub(super) struct ClientSession<T> {
-    config: SessionConfig,
+    pub(super) config: SessionConfig,
     phase: SessionPhase,
     session_id: SessionId,
     password: Option<Bytes>,

@@ -21,6 +21,9 @@ pub struct SessionTicket {
     /// The server to try first: as written in the connect string, and its address.
     #[serde(skip)]
     pub(super) first_server: Option<(String, SocketAddr)>,
+    /// See [`SessionTicket::delay_shorter_timeout`].
+    #[serde(skip)]
+    pub(super) keeps_timeout: bool,
 }
 
 impl SessionTicket {
@@ -33,6 +36,7 @@ impl SessionTicket {
             last_zxid: Zxid::ZERO,
             last_event_zxid: Zxid::ZERO,
             first_server: None,
+            keeps_timeout: false,
         }
     }
 
@@ -44,6 +48,12 @@ impl SessionTicket {
     /// Returns the newest transaction in any reply to the client.
     pub fn last_zxid(&self) -> Zxid {
         self.last_zxid
+    }
+
+    /// If `timeout` is shorter than the session's, makes the client that resumes it keep the longer
+    /// one until that much time has passed. Leases from before may rely on it until then.
+    pub fn delay_shorter_timeout(&mut self, timeout: Duration) {
+        self.keeps_timeout = self.id != SessionId(0) && timeout < self.timeout;
     }
 }
 

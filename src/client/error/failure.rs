@@ -65,6 +65,8 @@ impl ConnectionFailure {
         Self::fixed(FailureKind::Quorum, "the server has a quorum again");
     pub(crate) const SWITCHING_TO_QUORUM: Self =
         Self::fixed(FailureKind::Quorum, "switching to a server with a quorum");
+    pub(crate) const NEW_TIMEOUT: Self =
+        Self::fixed(FailureKind::Other, "reconnecting to shorten the session timeout");
     pub(crate) const DISK_FULL: Self =
         Self::fixed(FailureKind::DiskFull, "the server's disk is full: free some space there");
     pub(crate) const UNRELATED_TREE: Self = Self::fixed(

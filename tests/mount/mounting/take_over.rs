@@ -3,6 +3,7 @@
 mod failures;
 mod load;
 mod releases;
+mod timeouts;
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, Write};

@@ -1,0 +1,45 @@
+//! Take-overs that shorten the session timeout.
+
+use znodefs_tests::server::four_letter_word_to;
+use znodefs_tests::{Background, Directory, Mount, Proxy, Server, Znoded, binary, wait_until};
+
+use super::read;
+use crate::LIMIT;
+
+/// The job ignores SIGTERM, and holds a local lock while it runs.
+#[test]
+fn a_job_with_a_lease_for_the_old_timeout_ends_before_the_next_holder_starts() {
+    let server = Znoded::start();
+    let (link, local) = (Proxy::of(&server.address()), Directory::new());
+    let mut mount = Mount::of(link.address(), &["-o", "timeout=12"]);
+    let other = server.mount(&[]);
+    let job = |mount: &Mount, script: &str| {
+        let (znode, lock) = (binary("znode"), mount.join("lock"));
+        let command = format!("exec {} fs flock {} sh -c", znode.display(), lock.display());
+        Background::start(&local, &format!("{command} '{script}'"))
+    };
+    let first = job(&mount, r#"trap "" TERM; exec 9> running; flock 9; echo runs; exec sleep 60"#);
+    first.wait_for("runs");
+    let mut second = job(&other, "flock --nonblock running true");
+    mount.take_over(&["-o", "timeout=4", link.address()]);
+    link.cut();
+    assert_eq!(second.code(), 0, "{}", second.process().log_text());
+    link.mend();
+}
+
+#[test]
+fn a_shorter_timeout_reaches_programs_at_once_and_the_servers_later() {
+    // Only a configured server answers `cons`.
+    let server = Znoded::configured("", "");
+    let mut mount = Mount::of(&server.address(), &["-o", "timeout=5"]);
+    mount.sh("mkdir member@eph").ok();
+    let session = read(&mount, "@status/session");
+    mount.take_over(&["-o", "timeout=4", &server.address()]);
+    assert_eq!(read(&mount, "@status/session"), session.replace("ms 5000", "ms 4000"));
+    let id = session.split_whitespace().nth(1).unwrap();
+    wait_until("the server has the new timeout", LIMIT, || {
+        let listed = four_letter_word_to(&server.address(), "cons").unwrap();
+        listed.lines().any(|line| line.contains(id) && line.contains("to=4000"))
+    });
+    mount.sh("rmdir member@eph").ok();
+}
