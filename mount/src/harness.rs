@@ -52,7 +52,7 @@ pub mod take_over {
     use super::{Caller, Filesystem, LockRequest, Result};
     use crate::fuse::call::Call;
     use znodefs_mount_core::kernel::RequestId;
-    use znodefs_mount_core::state::{decode, encode};
+    use znodefs_mount_core::state::{decode, encode, shared};
 
     pub async fn pause_replay(fs: &Filesystem) -> impl Send + use<> {
         fs.replayer.pause().await
@@ -61,13 +61,14 @@ pub mod take_over {
     /// Returns the encoded state for a take-over, or `None` unless a successor can continue all
     /// `calls` pending calls.
     pub fn save(fs: &Filesystem, calls: usize) -> Option<Vec<u8>> {
-        fs.can_save(calls).then(|| encode(&fs.save()).expect("an encodable state"))
+        fs.can_save(calls)
+            .then(|| shared::scope(|| encode(&fs.save())).expect("an encodable state"))
     }
 
     /// Loads a predecessor's state. `missed_after` is the zxid after which watch events were lost,
     /// if any.
     pub fn load(fs: &Filesystem, saved: &[u8], missed_after: Option<Zxid>) {
-        fs.load(decode(saved).expect("a saved state")).resume(fs);
+        fs.load(shared::scope(|| decode(saved)).expect("a saved state")).resume(fs);
         if let Some(zxid) = missed_after {
             fs.cache.lock().miss_events_after(zxid);
         }

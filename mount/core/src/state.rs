@@ -6,6 +6,9 @@
 //! release. A field that is missing or unknown fails the take-over, and the predecessor serves on.
 //! `#[serde(skip)]` marks what ends with the process, such as the state of a task. A map whose keys
 //! are tuples or structs needs [`pairs`], and an `Option` of an `Option` needs [`nested`].
+//! A value that open files share needs [`shared`].
+
+pub mod shared;
 
 use std::io;
 

@@ -44,6 +44,15 @@ pub(super) fn listen(device: (u32, u32)) -> io::Result<UnixListener> {
     UnixListener::from_std(listener)
 }
 
+/// What a successor asks of the mount's process.
+#[derive(Clone, Copy)]
+pub(super) struct Terms {
+    /// How long the mount may take to quiesce.
+    pub limit: Duration,
+    /// Whether the successor can read [shared](znodefs_mount_core::state::shared) values.
+    pub shares_values: bool,
+}
+
 /// A blocking connection between a predecessor and its successor.
 pub(super) struct Channel(UnixStream);
 
@@ -93,6 +102,20 @@ impl Channel {
 
     pub(super) fn receive_greeting(&self) -> io::Result<Result<u32, String>> {
         system::receive(&mut self.receive_bytes()?.as_slice())
+    }
+
+    /// The flag is a byte after the encoded limit. There a release that does not know it ignores it,
+    /// whereas it would refuse a new field.
+    pub(super) fn send_terms(&self, terms: Terms) -> io::Result<()> {
+        let mut bytes = encode(&terms.limit)?;
+        bytes.push(terms.shares_values.into());
+        self.send_bytes(&bytes).map_err(explain)
+    }
+
+    pub(super) fn receive_terms(&self) -> io::Result<Terms> {
+        let bytes = self.receive_bytes()?;
+        let limit: Duration = decode(&bytes)?;
+        Ok(Terms { limit, shares_values: bytes.get(encode(&limit)?.len()) == Some(&1) })
     }
 
     pub(super) fn send(&self, message: impl Serialize) -> io::Result<()> {

@@ -3,7 +3,7 @@
 //! | predecessor | successor |
 //! |---|---|
 //! | checks the user, and sends [`VERSION`] and an [`Offer`] | checks both, and tries its servers in a session of its own |
-//! | | sends how long the mount may take to quiesce |
+//! | | sends its [`Terms`](super::channel::Terms) |
 //! | quiesces, and sends the FUSE device and a [`Handover`] | loads it, and resumes the session |
 //! | | sends that it is ready |
 //! | agrees, and never acts again | serves |

@@ -1,6 +1,7 @@
 //! `--take-over`: what programs keep when the process of their mount is replaced.
 
 mod failures;
+mod large_states;
 mod load;
 mod releases;
 mod timeouts;

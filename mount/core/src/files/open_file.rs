@@ -55,6 +55,7 @@ impl OpenMode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Value {
     /// The data. Null counts as empty.
+    #[serde(with = "crate::state::shared")]
     pub data: Bytes,
     pub version: i32,
 }
@@ -196,6 +197,7 @@ pub struct OpenFile {
     detached: bool,
     /// Content that another handle has written to this deleted file. The reader switches to it at
     /// offset 0 or after end of file.
+    #[serde(with = "crate::state::shared::optional")]
     next_content: Option<Bytes>,
     changes: Changes,
     /// The changes of the commit that is in flight.

@@ -13,11 +13,12 @@ use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use znodefs::client::{Client, ConnectString, Operations, SessionState};
+use znodefs_mount_core::state::shared;
 
 use super::{Fixed, Handover, Identities, Offer, VERSION};
 use crate::fuse::Served;
 use crate::fuse::session::{EventPosition, EventStream};
-use crate::process::channel::{self, Channel};
+use crate::process::channel::{self, Channel, Terms};
 use crate::process::plan::MountPlan;
 
 /// How long an attempt to quiesce holds new requests back while the pending ones drain. The timeout
@@ -35,8 +36,7 @@ const EXIT_LIMIT: Duration = Duration::from_secs(5);
 /// A successor that has checked the mount's settings, and asks to take over.
 pub(in crate::process) struct TakeOverRequest {
     channel: Channel,
-    /// How long the mount may take to quiesce.
-    limit: Duration,
+    terms: Terms,
 }
 
 /// Listens for successors.
@@ -112,8 +112,8 @@ impl TakeOverListener {
             tokio::task::spawn_blocking(move || {
                 channel.greet(Ok(VERSION)).ok()?;
                 channel.send(offer).ok()?;
-                let limit = channel.receive().ok()?;
-                requests.send(TakeOverRequest { channel, limit }).ok()
+                let terms = channel.receive_terms().ok()?;
+                requests.send(TakeOverRequest { channel, terms }).ok()
             });
         }
     }
@@ -129,16 +129,16 @@ pub(in crate::process) async fn hand_over(
 ) -> bool {
     let (report, outcome) = oneshot::channel();
     tokio::spawn(async move {
-        let TakeOverRequest { channel, limit } = request;
+        let TakeOverRequest { channel, terms } = request;
         let successor = channel.peer();
-        let _quiesced = match quiesce(&mount, limit, &wake_mount).await {
+        let _quiesced = match quiesce(&mount, terms.limit, &wake_mount).await {
             Ok(quiesced) => quiesced,
             Err(error) => {
                 let _ = channel.send(Err::<(), _>(error.to_string()));
                 return tracing::warn!(successor, %error, "take-over failed; continuing");
             }
         };
-        if let Err(error) = transfer(&channel, &mount) {
+        if let Err(error) = transfer(&channel, terms, &mount) {
             return tracing::warn!(successor, %error, "take-over failed; continuing");
         }
         tracing::info!(successor, "handed the mount over; exiting");
@@ -219,7 +219,7 @@ fn silence_max(client: &Client) -> Duration {
     client.negotiated_timeout() / 2
 }
 
-fn transfer(channel: &Channel, mount: &ServingMount) -> io::Result<()> {
+fn transfer(channel: &Channel, terms: Terms, mount: &ServingMount) -> io::Result<()> {
     // No ping is sent during the transfer, so all steps share one deadline.
     let deadline = Instant::now() + silence_max(&mount.client);
     let limit_next = || {
@@ -236,7 +236,8 @@ fn transfer(channel: &Channel, mount: &ServingMount) -> io::Result<()> {
 
     let mount = mount.served.save();
     limit_next()?;
-    channel.send(Handover { ticket, position, mount })?;
+    let send = || channel.send(Handover { ticket, position, mount });
+    if terms.shares_values { shared::scope(send) } else { send() }?;
 
     // The successor says that it is ready, and the answer gives the mount up for good.
     limit_next()?;

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use znodefs::client::{Client, ConnectString};
 use znodefs::program::mount_table::MountEntry;
 use znodefs::{SessionId, Zxid};
+use znodefs_mount_core::state::shared;
 
 use super::gap::{Backlog, Gap, Recording};
 use super::predecessor::ServingMount;
@@ -19,7 +20,7 @@ use crate::fuse::session::{ClientService, EventStream, RootEvents, follow_again}
 use crate::fuse::take_over::Successor;
 use crate::inotify::supervisor::{ReplayHelper, WatchRefusal};
 use crate::ops::Filesystem;
-use crate::process::channel::{Channel, is_closed, is_late};
+use crate::process::channel::{Channel, Terms, is_closed, is_late};
 use crate::process::cli::Invocation;
 use crate::process::fence_files::FenceFiles;
 use crate::process::guard::Guard;
@@ -156,7 +157,7 @@ async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, Offer)> {
 /// Waits until the predecessor has quiesced. Returns its FUSE device and its state.
 fn read_state(channel: &Channel) -> Result<(File, Handover)> {
     channel.receive::<Result<(), String>>()?.map_err(|reason| anyhow!(reason))?;
-    Ok((channel.receive_device()?, channel.receive()?))
+    Ok((channel.receive_device()?, shared::scope(|| channel.receive())?))
 }
 
 /// Enables the watch filter after a take-over in an outage, once a server responds. Events are lost
@@ -194,7 +195,7 @@ impl Attempt<'_> {
         let helper = self.start_helper()?;
         let quiesce_limit = plan.invocation.options.connect_timeout();
         channel.set_limit(Some(quiesce_limit + ANSWER_LIMIT))?;
-        channel.send(quiesce_limit)?;
+        channel.send_terms(Terms { limit: quiesce_limit, shares_values: true })?;
         let (channel, (device, handover)) = receive(channel, read_state).await?;
         let Handover { mut ticket, position, mount } = handover;
         if let Some(probe) = self.probe {
