@@ -6,7 +6,7 @@
 //! release. A field that is missing or unknown fails the take-over, and the predecessor serves on.
 //! `#[serde(skip)]` marks what ends with the process, such as the state of a task. A map whose keys
 //! are tuples or structs needs [`pairs`], and an `Option` of an `Option` needs [`nested`].
-//! A value that open files share needs [`shared`].
+//! A value that open files share needs [`shared`], and a large `Vec<u8>` needs [`binary`].
 
 pub mod shared;
 
@@ -55,6 +55,21 @@ pub mod pairs {
         D: Deserializer<'de>,
     {
         Ok(Vec::<Map::Item>::deserialize(deserializer)?.into_iter().collect())
+    }
+}
+
+/// Encodes a `Vec<u8>` in one piece, with `#[serde(with)]`. serde alone would make a call for each
+/// byte.
+pub mod binary {
+    use bytes::Bytes;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+        Bytes::deserialize(from).map(Vec::from)
     }
 }
 

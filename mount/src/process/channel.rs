@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, IoSlice, Read, Write};
+use std::net::Shutdown;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
@@ -84,6 +85,24 @@ impl Channel {
     /// Returns the PID of the process at the other end.
     pub(super) fn peer(&self) -> RawPid {
         getsockopt(&self.0, PeerCredentials).map_or(NO_PROCESS, |peer| peer.pid().unsigned_abs())
+    }
+
+    /// Runs `send` on another thread, and returns `None` if it has not finished after `limit`. The
+    /// connection is then closed. The timeouts of a socket would cover neither the encoding, nor a
+    /// peer that reads slowly but steadily.
+    pub(super) fn within(
+        &self,
+        limit: Duration,
+        send: impl FnOnce(&Channel) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<Option<()>> {
+        let channel = Channel(self.0.try_clone()?);
+        let (report, outcome) = std::sync::mpsc::channel();
+        std::thread::Builder::new().spawn(move || report.send(send(&channel)))?;
+        let sent = outcome.recv_timeout(limit).ok();
+        if sent.is_none() {
+            self.0.shutdown(Shutdown::Both)?;
+        }
+        sent.transpose()
     }
 
     /// Limits how long each further call waits for the other end.

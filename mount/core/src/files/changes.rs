@@ -13,12 +13,14 @@ pub struct Changes {
     /// The written ranges, sorted and not adjacent.
     extents: Vec<Extent>,
     /// The bytes to append at the end.
+    #[serde(with = "crate::state::binary")]
     appended: Vec<u8>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Extent {
     start: usize,
+    #[serde(with = "crate::state::binary")]
     bytes: Vec<u8>,
 }
 

@@ -234,10 +234,20 @@ fn transfer(channel: &Channel, terms: Terms, mount: &ServingMount) -> io::Result
     channel.send(Ok::<_, String>(()))?;
     channel.send_device(mount.served.device())?;
 
-    let mount = mount.served.save();
-    limit_next()?;
-    let send = || channel.send(Handover { ticket, position, mount });
-    if terms.shares_values { shared::scope(send) } else { send() }?;
+    // The successor needs the other half of the time, to load the state and resume the session. An
+    // abandoned encoding runs on beside the tasks, but only reads.
+    let handover = Handover { ticket, position, mount: mount.served.save() };
+    let limit = deadline.saturating_duration_since(Instant::now()) / 2;
+    let sent = channel.within(limit, move |channel| {
+        let send = || channel.send(handover);
+        if terms.shares_values { shared::scope(send) } else { send() }
+    })?;
+    sent.ok_or_else(|| {
+        io::Error::other(format!(
+            "cannot send the state within {limit:.1?}, and a longer pause would endanger the \
+             session (try again when fewer large files are open)"
+        ))
+    })?;
 
     // The successor says that it is ready, and the answer gives the mount up for good.
     limit_next()?;

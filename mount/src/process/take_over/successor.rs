@@ -157,7 +157,13 @@ async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, Offer)> {
 /// Waits until the predecessor has quiesced. Returns its FUSE device and its state.
 fn read_state(channel: &Channel) -> Result<(File, Handover)> {
     channel.receive::<Result<(), String>>()?.map_err(|reason| anyhow!(reason))?;
-    Ok((channel.receive_device()?, shared::scope(|| channel.receive())?))
+    let device = channel.receive_device()?;
+    match shared::scope(|| channel.receive()).map_err(anyhow::Error::from) {
+        Err(error) if is_closed(&error) => {
+            Err(error.context("its process has not sent the whole state (see its log)"))
+        }
+        handover => Ok((device, handover?)),
+    }
 }
 
 /// Enables the watch filter after a take-over in an outage, once a server responds. Events are lost
