@@ -44,7 +44,7 @@
 //! | the orphans in the process group of a lock in an area | that the lock passes to them | `ops/lock_znode.rs` |
 //! | local locks, bind mounts | warnings | `caller/locks.rs`, `caller/mounts.rs` |
 //! | **facts** | | |
-//! | PID 1, an invisible PID, an exit, a signal that the thread certainly has | whether a call waits | `fuse/hard_mount.rs`, `caller/signals.rs` |
+//! | PID 1 and its root, an invisible PID, an exit, a signal that the thread certainly has | whether a call waits | `fuse/hard_mount.rs`, `caller/signals.rs` |
 //! | an empty command line, after a read has waited for a second | to stop waiting for a process in execve(2) | `caller/execve.rs` |
 //! | groups, capabilities, namespaces | permissions, and the process of `@pid=` | `ops/access.rs`, `caller/process.rs` |
 //! | the mount's own helper | that a call only replays an event | `fuse/replay.rs` |

@@ -1,13 +1,43 @@
 //! The namespaces and the systemd service of a process, which a successor must share with its
-//! predecessor.
+//! predecessor, and the role of process 1.
 
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::LazyLock;
 
-use znodefs_mount_core::kernel::RawPid;
+use znodefs_mount_core::kernel::{RawPid, ThreadId};
+
+use super::{execve, is_in_proc};
+
+/// Process 1 of the mount's PID namespace.
+pub(crate) const INIT: ThreadId = ThreadId(1);
 
 /// Returns the identity of the PID namespace, in which the kernel names the callers of a mount.
 pub(crate) fn pid_namespace() -> Option<u64> {
     std::fs::metadata("/proc/self/ns/pid").ok().map(|namespace| namespace.ino())
+}
+
+/// Returns whether the mount is outside the PID namespace with which the machine has started.
+pub(super) fn is_in_container() -> bool {
+    /// `PROC_PID_INIT_INO` of Linux.
+    const INITIAL: u64 = 0xEFFF_FFFC;
+    static IS_NESTED: LazyLock<bool> = LazyLock::new(|| pid_namespace() != Some(INITIAL));
+    *IS_NESTED
+}
+
+/// See [`Processes::has_service_manager`](super::processes::Processes::has_service_manager).
+pub(super) fn has_service_manager() -> bool {
+    if !is_in_container() {
+        return true;
+    }
+    // A mount in a pod shares the node's PIDs but not its root. So its own root counts only if it
+    // cannot look at that of process 1.
+    let of_init = Path::new("/proc/1/root");
+    let is_open =
+        is_in_proc(INIT) && execve::unless_avoided(&[INIT], || of_init.exists()) == Some(true);
+    let root = if is_open { of_init } else { Path::new("/") };
+    // The test of sd_booted(3).
+    root.join("run/systemd/system").exists()
 }
 
 /// Returns the abstract names of this network namespace's Unix sockets that start with `prefix`.

@@ -24,8 +24,8 @@ use super::system_call::{
     writes_at_path,
 };
 use super::{
-    Caller, Capability, execve, exists, is_thread_of, mounts, numbers_in, stat_of, status_of,
-    thread, warn_invisible,
+    Caller, Capability, execve, exists, is_thread_of, mounts, namespaces, numbers_in, stat_of,
+    status_of, thread, warn_invisible,
 };
 use crate::kernel::Waiting;
 use crate::kernel::mutex::Mutex;
@@ -75,6 +75,10 @@ fn is_zombie(stat: &Stat) -> bool {
 impl Processes for Proc {
     fn may_wait(&self) -> bool {
         true
+    }
+
+    fn has_service_manager(&self) -> bool {
+        namespaces::has_service_manager()
     }
 
     fn now(&self) -> Duration {

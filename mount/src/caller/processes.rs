@@ -41,6 +41,12 @@ pub trait Processes: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether process 1 manages a machine or its services, as opposed to being the
+    /// application of a container.
+    fn has_service_manager(&self) -> bool {
+        true
+    }
+
     /// Returns the PID of a thread, or 0 if it is unknown.
     fn process_of(&self, _thread: ThreadId) -> RawPid {
         NO_PROCESS

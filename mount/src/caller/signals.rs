@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use znodefs_mount_core::kernel::{NO_THREAD, ThreadId};
 
 use super::interrupt::Interrupt;
+use super::namespaces::{INIT, is_in_container};
 use super::{execve, exists, read_proc, stat_of, status_of, threads_of};
 
 /// The interval between checks of a waiting thread, and the time that a call gets in any case.
@@ -83,16 +84,34 @@ pub(crate) async fn killed(thread: ThreadId) {
 
 /// Like [`killed`], for a wait without a limit. After `grace`, handled signals count if they ask
 /// the program to stop, as SIGINT does. Others never do: after SIGCHLD, a shell would take the EINTR
-/// during globbing for "no such file".
+/// during globbing for "no such file". A kill of the mount's container counts at once.
 pub(crate) async fn asked_to_stop(thread: ThreadId, grace: Duration) {
     let began = Instant::now();
     let mut polls_at_exit = 0;
-    wait_for(thread, |signals| {
+    let seen = wait_for(thread, |signals| {
         let handled = if began.elapsed() < grace { &[] } else { STOP_REQUESTS };
         let is_due = signals.is_ending(&mut polls_at_exit) || signals.asks_to_stop(handled);
         (!is_due).then_some(if polls_at_exit > 0 { INTERVAL } else { INTERVAL_MAX })
-    })
-    .await;
+    });
+    tokio::select! {
+        () = seen => {}
+        () = container_killed() => {}
+    }
+}
+
+/// Waits until process 1 of the mount's container is being killed. The kernel kills the other
+/// processes only when it has exited. But it may be queued, beyond SIGKILL, for the lock of a
+/// directory in which one of them waits, and then no request shows that.
+async fn container_killed() {
+    /// Lets one waiting call poll for all.
+    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    if !is_in_container() {
+        return std::future::pending().await;
+    }
+    let _turn = TURN.lock().await;
+    while !inspect_state(INIT).await.is_some_and(|signals| signals.is_fatal()) {
+        tokio::time::sleep(INTERVAL_MAX).await;
+    }
 }
 
 /// Polls a thread's signals until `next_pause` returns `None`. Begins at the call's INTERRUPT, if it

@@ -21,11 +21,13 @@ use fuser::Errno;
 use tokio::sync::Notify;
 use znodefs::client::Operations;
 use znodefs_mount_core::cache::ROOT;
-use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_THREAD, ThreadId};
+use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_THREAD};
 
 use super::call::{Answer, Call};
 use super::route::Router;
 use crate::caller::Caller;
+use crate::caller::namespaces::INIT;
+use crate::caller::processes::inspect;
 use crate::failure::Result;
 use crate::files::close_queue::{Close, QueuedClose, Ticket};
 use crate::kernel::mutex::Mutex;
@@ -36,10 +38,8 @@ use crate::ops::{Filesystem, lookup};
 use crate::tree::CallProgress;
 use crate::tree::outage::POLL_PAUSE;
 
-/// PID 1, the service manager. While it is blocked, no unit starts and no user logs in.
-const INIT: ThreadId = ThreadId(1);
-/// How long a call of PID 1 may take in an outage. Calls that are served from a cache finish
-/// sooner.
+/// How long a call of the service manager may take in an outage. Calls that are served from a cache
+/// finish sooner.
 const INIT_LIMIT: Duration = Duration::from_secs(1);
 
 /// The calls that wait for a server, and the conditions that end their wait.
@@ -102,6 +102,10 @@ impl Inodes {
     fn add(&self, inode: InodeNo) -> Listed<'_> {
         self.0.lock().push(inode);
         Listed { set: self, inode }
+    }
+
+    fn contains(&self, inode: InodeNo) -> bool {
+        self.0.lock().contains(&inode)
     }
 }
 
@@ -286,15 +290,24 @@ impl<'a> PendingCall<'a> {
         self.router.waiters.is_early() || !self.fs.tree.has_quorum()
     }
 
-    /// Returns whether PID 1 is about to enter a directory whose inode lock is held by a call that
-    /// waits for a server. The GETATTR of the permission check is the last chance to fail PID 1
-    /// before it blocks in the kernel.
-    pub(super) fn would_block_init(&self) -> bool {
+    /// Returns whether the caller is the service manager, which must never wait: while it is blocked,
+    /// no unit starts and no user logs in.
+    async fn is_of_service_manager(&self) -> bool {
+        let processes = &self.fs.locks.processes;
+        self.caller.thread == INIT
+            && Box::pin(inspect(processes, |processes| processes.has_service_manager())).await
+    }
+
+    /// Returns whether the service manager is about to enter a directory whose inode lock is held by
+    /// a call that waits for a server. The GETATTR of the permission check is the last chance to
+    /// fail it before it blocks in the kernel.
+    pub(super) async fn would_block_init(&self) -> bool {
         self.caller.thread == INIT
             && self.wait != Wait::Soft
             && matches!(self.call, Call::GetAttributes(_))
             && self.is_outage()
-            && self.router.waiters.locked.0.lock().contains(&self.inode)
+            && self.router.waiters.locked.contains(self.inode)
+            && self.is_of_service_manager().await
     }
 
     /// Returns whether the call waits for a server before its first attempt.
@@ -374,7 +387,7 @@ impl<'a> PendingCall<'a> {
             () = self.poll_until(|| self.is_outage()) => {}
             () = signals.killed(thread) => return Errno::EINTR,
         }
-        if thread == INIT {
+        if self.is_of_service_manager().await {
             return Errno::ETIMEDOUT;
         }
 
@@ -463,7 +476,7 @@ impl<'a> PendingCall<'a> {
         }
         let in_outage = async {
             self.poll_until(|| self.is_outage()).await;
-            if thread == INIT {
+            if self.is_of_service_manager().await {
                 self.fs.tree.sleep(INIT_LIMIT).await;
                 return Errno::ETIMEDOUT;
             }

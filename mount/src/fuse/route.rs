@@ -105,13 +105,13 @@ impl Router {
         let is_local = || self.is_replay(caller) || status::concerns(inode, call);
         let may_wait = self.waiters.are_wanted(fs) && !is_local();
         let mut request = PendingCall::new(self, fs, caller, inode, call, may_wait);
-        if request.would_block_init() {
+        // Subscribe before the first await, so that no take-over is missed.
+        let recalled = pin!(self.waiters.recalled.notified());
+        if request.would_block_init().await {
             return reply(Err(Errno::ETIMEDOUT));
         }
 
         let _locked = request.lock_directory();
-        // Subscribe before the first await, so that no take-over is missed.
-        let recalled = pin!(self.waiters.recalled.notified());
         let must_wait = request.begin().await;
         let is_answered = request.close.as_ref().is_some_and(QueuedClose::is_answered);
         let mut reply = (!is_answered).then_some(reply);

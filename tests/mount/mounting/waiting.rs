@@ -1,5 +1,6 @@
 //! Calls that wait for a server without a limit: `-o early` and `-o hard`.
 
+mod containers;
 mod failover;
 mod kept;
 
@@ -342,28 +343,6 @@ fn waiting_calls_pass_to_a_successor() {
         locker.wait_for("held");
         host.has_waiting(0);
     }
-}
-
-#[test]
-fn process_1_does_not_wait_even_behind_another_call() {
-    let server = Znoded::start();
-    let (link, place, port) = (Proxy::of(&server.address()), Place::new(), free_port());
-    link.cut();
-    let script = format!(
-        "exec unshare --pid --fork --kill-child --mount-proc bash -c '
-            {} -o early,hard,allow_other,metrics=127.0.0.1:{port} {} mnt
-            test -e mnt/d || echo alone
-            cat mnt/d &
-            until [ -e go ]; do sleep 0.1; done
-            test -e mnt/d || echo behind'",
-        binary("znode-mount").display(),
-        link.address()
-    );
-    let init = Background::start(&place.directory, &script);
-    init.wait_for("alone");
-    wait_until("a call waits", LIMIT, || metric(port, "waiting_calls") == Some(1));
-    place.sh("touch go").ok();
-    init.wait_for("behind");
 }
 
 #[test]
