@@ -69,6 +69,11 @@ impl Drop for Interruptible {
     }
 }
 
+/// Returns whether an INTERRUPT can reach the call that this task serves.
+pub(crate) fn is_possible() -> bool {
+    Interrupt::current().is_some()
+}
+
 /// Runs the call of a request. Without `request`, its waits poll `/proc` for signals.
 pub(crate) fn scope<F: Future>(
     request: Option<&Interruptible>,

@@ -25,9 +25,9 @@ use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_THREAD};
 
 use super::call::{Answer, Call};
 use super::route::Router;
-use crate::caller::Caller;
 use crate::caller::namespaces::INIT;
 use crate::caller::processes::inspect;
+use crate::caller::{Caller, interrupt};
 use crate::failure::Result;
 use crate::files::close_queue::{Close, QueuedClose, Ticket};
 use crate::kernel::mutex::Mutex;
@@ -298,6 +298,12 @@ impl<'a> PendingCall<'a> {
             && Box::pin(inspect(processes, |processes| processes.has_service_manager())).await
     }
 
+    /// Returns whether the caller is root outside the mount's PID namespace, as the host's systemd
+    /// is. It waits only for the session timeout.
+    fn may_be_of_host_init(&self) -> bool {
+        self.caller.thread == NO_THREAD && self.caller.uid == 0
+    }
+
     /// Returns whether the service manager is about to enter a directory whose inode lock is held by
     /// a call that waits for a server. The GETATTR of the permission check is the last chance to
     /// fail it before it blocks in the kernel.
@@ -391,13 +397,17 @@ impl<'a> PendingCall<'a> {
             return Errno::ETIMEDOUT;
         }
 
-        // The mount cannot see which signal a caller in another PID namespace has, so that caller
-        // gets a timeout instead.
+        let has_limit = async {
+            tree.sleep(tree.service().session_timeout()).await;
+            // Nothing else would end the wait of a killed caller, as in the FLUSH of its exit.
+            self.may_be_of_host_init()
+                || !interrupt::is_possible() && !signals.is_visible(thread).await
+        };
         tokio::select! {
             biased;
             () = signals.asked_to_stop(thread, tree.failover_left()) => Errno::EINTR,
             () = self.poll_until(|| waiters.is_stopping.load(Ordering::Relaxed)) => Errno::ENOTCONN,
-            () = tree.sleep(tree.service().session_timeout()), if thread == NO_THREAD => Errno::ETIMEDOUT,
+            true = has_limit => Errno::ETIMEDOUT,
         }
     }
 
@@ -445,7 +455,7 @@ impl<'a> PendingCall<'a> {
             && match wait {
                 Wait::Soft | Wait::Never => false,
                 Wait::UntilCommitted => true,
-                _ => caller.thread != NO_THREAD && !has_changed && buffered() == before,
+                _ => !self.may_be_of_host_init() && !has_changed && buffered() == before,
             };
         CallOutcome { answer, may_retry }
     }
@@ -482,9 +492,10 @@ impl<'a> PendingCall<'a> {
             }
             // Programs retry after EINTR, so handled signals may interrupt only reads, which have
             // no effect.
-            let is_read = self.call.reads_tree() && self.wait == Wait::AfterFailure;
-            let interruptible = if is_read { thread } else { NO_THREAD };
-            self.router.signals.asked_to_stop(interruptible, self.fs.tree.failover_left()).await;
+            if !self.call.reads_tree() || self.wait != Wait::AfterFailure {
+                return std::future::pending().await;
+            }
+            self.router.signals.asked_to_stop(thread, self.fs.tree.failover_left()).await;
             Errno::EINTR
         };
         tokio::select! {

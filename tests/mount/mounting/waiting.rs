@@ -3,6 +3,7 @@
 mod containers;
 mod failover;
 mod kept;
+mod unseen;
 
 use std::path::Path;
 
@@ -286,16 +287,6 @@ fn a_signal_ends_a_read_that_was_sent_before_the_outage() {
     host.link.speak();
     assert_eq!(host.mount.sh("cat e/b").ok(), "2\n");
     wait_until("no file stays open", LIMIT, || metric(host.port, "open_handles") == Some(0));
-}
-
-#[test]
-fn a_caller_whose_signals_cannot_be_seen_does_not_wait_forever() {
-    let server = Znoded::start();
-    let link = Proxy::of(&server.address());
-    link.cut();
-    let mount = Mount::in_pid_namespace(link.address(), &["-o", "early,hard,timeout=4"]);
-    let error = std::fs::read(mount.join("f")).unwrap_err();
-    assert_eq!(error.raw_os_error(), Some(libc::ETIMEDOUT));
 }
 
 #[test]
