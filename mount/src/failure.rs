@@ -88,6 +88,11 @@ impl Failure {
     }
 }
 
+/// `fuser` has no constant for `EKEYREVOKED`.
+pub(crate) fn key_revoked() -> Errno {
+    Errno::from_i32(libc::EKEYREVOKED)
+}
+
 /// Fails with an errno unless a condition holds.
 pub(crate) fn require(condition: bool, errno: Errno) -> Result<()> {
     if condition { Ok(()) } else { Err(errno.into()) }

@@ -108,6 +108,11 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
+    /// Waits until all servers that the mount reaches reject its key as revoked.
+    fn revoked(&self) -> Waiting<()> {
+        Box::pin(std::future::pending())
+    }
+
     /// Returns the session timeout on which a lease that begins now can rely.
     fn session_timeout(&self) -> Duration;
 

@@ -156,7 +156,7 @@ impl DeliveryHandler {
 impl SessionHandler<Completion> for DeliveryHandler {
     fn attached(&mut self, session_id: SessionId, timeout: Duration, is_read_only: bool) {
         let status = &self.shared.status;
-        status.is_barred.store(false, Ordering::Relaxed);
+        *status.barred() = None;
         status.is_read_only.store(is_read_only, Ordering::Relaxed);
         status.session_id.store(session_id.0, Ordering::Relaxed);
         status.timeout_ms.store(timeout.as_millis() as u64, Ordering::Relaxed);
@@ -270,7 +270,8 @@ impl ConnectionDriver {
             tracing::error!(server = %self.name, "not connecting: {failure}");
         }
         if matches!(failure.kind(), FailureKind::Revoked | FailureKind::Expired) {
-            self.shared.status.is_barred.store(true, Ordering::Relaxed);
+            *self.shared.status.barred() =
+                self.tls.as_ref().and_then(ClientTls::loaded_certificate);
         }
         attempts.set_reason(&self.name, failure.clone());
         if self.session.final_error().is_none() {

@@ -153,6 +153,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use rustls::pki_types::CertificateDer;
 use tokio::sync::watch as watch_channel;
 use tokio::time::Instant;
 
@@ -228,7 +229,8 @@ struct SessionStatus {
     /// That of a session which the ensemble knows.
     password: Mutex<Option<bytes::Bytes>>,
     is_read_only: AtomicBool,
-    is_barred: AtomicBool,
+    /// The certificate that a server has rejected as revoked or expired since the last connection.
+    barred: Mutex<Option<CertificateDer<'static>>>,
     is_filtered: AtomicBool,
     has_overflowed: AtomicBool,
     server: Mutex<Option<SocketAddr>>,
@@ -238,6 +240,10 @@ struct SessionStatus {
 }
 
 impl SessionStatus {
+    fn barred(&self) -> std::sync::MutexGuard<'_, Option<CertificateDer<'static>>> {
+        self.barred.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn set_state(&self, state: SessionState) {
         if state == SessionState::Suspended {
             *self.suspended_at.lock().unwrap_or_else(PoisonError::into_inner) =
@@ -338,7 +344,7 @@ impl Client {
             last_event_zxid: AtomicI64::new(0),
             password: Mutex::new(None),
             is_read_only: AtomicBool::new(false),
-            is_barred: AtomicBool::new(false),
+            barred: Mutex::new(None),
             is_filtered: AtomicBool::new(false),
             has_overflowed: AtomicBool::new(false),
             server: Mutex::new(None),
@@ -450,7 +456,22 @@ impl Client {
     /// Returns whether a server has rejected the client's certificate as revoked or expired, and
     /// none has accepted the client since.
     pub fn is_barred(&self) -> bool {
-        self.shared.status.is_barred.load(Ordering::Relaxed)
+        self.shared.status.barred().is_some()
+    }
+
+    /// Returns whether all servers that the client reaches reject its present certificate as revoked.
+    /// Expiry counts only for one that was issued for a day or less, which is meant to end access:
+    /// a whole fleet can miss the renewal of the others.
+    #[doc(hidden)]
+    pub fn is_revoked(&self) -> bool {
+        let Some(barred) = self.shared.status.barred().clone() else { return false };
+        let kinds: &[_] = if tls::certificate::is_short_lived(&barred) {
+            &[FailureKind::Revoked, FailureKind::Expired]
+        } else {
+            &[FailureKind::Revoked]
+        };
+        self.shared.status.attempts.all_reached_failed_as(kinds)
+            && self.tls().is_some_and(|tls| tls.certificates().first() == Some(&barred))
     }
 
     /// Returns whether each of the [`connection_failures`](Self::connection_failures) is a rejected

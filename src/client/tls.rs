@@ -122,8 +122,13 @@ impl ClientTls {
 
     /// Returns the certificates that the next connection presents, the client's own first.
     pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
-        let own = self.current().client_auth_cert_resolver.resolve(&[], &[]);
-        own.map(|own| own.cert.clone()).unwrap_or_default()
+        certificates_of(&self.current())
+    }
+
+    /// Returns the client's own certificate as it was last loaded, whatever the files now contain.
+    pub(crate) fn loaded_certificate(&self) -> Option<CertificateDer<'static>> {
+        let loaded = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        certificates_of(&loaded.config).into_iter().next()
     }
 
     /// Loads the files again if they have changed, since certificates are renewed while a client
@@ -183,6 +188,11 @@ impl ClientTls {
             None => error.to_string(),
         }
     }
+}
+
+fn certificates_of(config: &ClientConfig) -> Vec<CertificateDer<'static>> {
+    let own = config.client_auth_cert_resolver.resolve(&[], &[]);
+    own.map(|own| own.cert.clone()).unwrap_or_default()
 }
 
 /// Returns whether a server has answered a connection without TLS with a TLS alert. A frame does

@@ -88,6 +88,55 @@ fn a_revoked_mount_serves_nothing_from_memory_even_after_the_servers_stop() {
     assert!(mount.shell().sh("cat @status/stale").ok().contains("none"));
 }
 
+const REVOKED: &str = "Key has been revoked";
+
+#[test]
+fn calls_fail_while_the_key_is_revoked_and_kept_data_arrives_with_a_new_one() {
+    let mut production = Production::start();
+    // A replica that the mount cannot reach has no say.
+    let follower = production.ensemble.follower();
+    production.ensemble.kill_at_once(&[follower]);
+    let (admin, web1) = (production.host("admin"), production.host("web1"));
+    let mut mount = web1.mount(&["-o", "timeout=4"]);
+    let other = production.host("web2").mount(&[]);
+    let holder =
+        Background::in_shell(&other.shell(), "exec 9> lock; flock 9; echo held; exec sleep 60");
+    holder.wait_for("held");
+    let mut waiter = Background::in_shell(&mount.shell(), "exec flock lock true");
+    wait_until("it waits", SERVICE_LIMIT, || {
+        production.client().children("/znodefs/locks/%2Flock").len() == 2
+    });
+    let script = "exec 3> out; echo opened; until test -e ~/go; do sleep 0.1 3>&-; done
+        exec >&3 3>&-; echo kept";
+    let mut writer = Background::in_shell(&mount.shell(), script);
+    writer.wait_for("opened");
+
+    admin.sh("znode ensemble revoke prod web1").ok();
+    wait_for_report(&mut mount, "revoked");
+    web1.sh("touch go").ok();
+    assert_eq!([writer.code() == 0, waiter.code() == 0], [true, false]);
+    assert!(waiter.process().log_text().contains(REVOKED));
+    for script in ["ls", "cat lock", "mkdir new"] {
+        mount.shell().sh(script).fails(REVOKED);
+    }
+
+    let root = web1.home().parent().unwrap().display();
+    let join = format!("znode ensemble join --root {root} prod/web1.bundle");
+    admin.sh(&format!("znode ensemble add prod web1 --write && {join}")).ok();
+    assert_eq!(mount.shell().sh("mkdir new && cat out").ok(), "kept\n");
+}
+
+#[test]
+fn calls_fail_when_a_key_for_a_short_time_has_expired() {
+    let production = Production::start();
+    renew(&production, "web1", "8s");
+    let mut mount = production.host("web1").mount(&["-o", "timeout=4"]);
+    wait_for_report(&mut mount, "as expired");
+    mount.shell().sh("chmod 755 .").fails(REVOKED);
+    renew(&production, "web1", "1y");
+    mount.shell().sh("mkdir again").ok();
+}
+
 #[test]
 fn a_new_group_keeps_the_expiry_and_a_longer_renewal_warns() {
     let production = Production::start();

@@ -28,7 +28,7 @@ use super::route::Router;
 use crate::caller::namespaces::INIT;
 use crate::caller::processes::inspect;
 use crate::caller::{Caller, interrupt};
-use crate::failure::Result;
+use crate::failure::{Result, key_revoked};
 use crate::files::close_queue::{Close, QueuedClose, Ticket};
 use crate::kernel::mutex::Mutex;
 use crate::ops::access::want;
@@ -381,7 +381,7 @@ impl<'a> PendingCall<'a> {
     }
 
     /// Resolves to an errno when a blocked call must be aborted: by a signal, by the end of the
-    /// mount, or because its caller may not block indefinitely.
+    /// mount or of its key, or because its caller may not block indefinitely.
     async fn wait_aborted(&self) -> Errno {
         let tree = &self.fs.tree;
         let thread = self.caller.thread;
@@ -407,6 +407,7 @@ impl<'a> PendingCall<'a> {
             biased;
             () = signals.asked_to_stop(thread, tree.failover_left()) => Errno::EINTR,
             () = self.poll_until(|| waiters.is_stopping.load(Ordering::Relaxed)) => Errno::ENOTCONN,
+            () = tree.service().revoked() => key_revoked(),
             true = has_limit => Errno::ETIMEDOUT,
         }
     }

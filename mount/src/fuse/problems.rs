@@ -138,7 +138,10 @@ async fn log_outage(served: &Served, client: &Client) {
 
 fn effect_on_calls(served: &Served, client: &Client, outage: Duration) -> String {
     let timeout = client.negotiated_timeout();
-    let effect = if served.filesystem.tree.options().hard || served.is_early() {
+    let waits = served.filesystem.tree.options().hard || served.is_early();
+    let effect = if waits && client.is_revoked() {
+        "fail with 'Key has been revoked' until the host has a new key".to_string()
+    } else if waits {
         "wait until one does".to_string()
     } else if outage < timeout {
         format!("wait, and fail after {} s", timeout.as_secs_f64())

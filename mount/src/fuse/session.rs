@@ -14,8 +14,10 @@ use znodefs::{SessionId, Zxid};
 use znodefs_mount_core::events::echo::EchoFilter;
 use znodefs_mount_core::view::ViewInput;
 
+use crate::kernel::Waiting;
 use crate::kernel::mutex::Mutex;
 use crate::ops::{Filesystem, locking};
+use crate::tree::outage::POLL_PAUSE;
 use crate::tree::stale::Stale;
 use crate::tree::{PendingReply, Service};
 
@@ -153,6 +155,18 @@ impl Service for ClientService {
 
     fn is_barred(&self) -> bool {
         self.client.is_barred()
+    }
+
+    fn revoked(&self) -> Waiting<()> {
+        let client = self.client.clone();
+        Box::pin(async move {
+            let mut states = client.state_changes();
+            while !client.is_revoked() {
+                // A lock request may wait for hours, and must not poll while it is connected.
+                let _ = states.wait_for(|state| *state != SessionState::Connected).await;
+                tokio::time::sleep(POLL_PAUSE).await;
+            }
+        })
     }
 
     fn last_zxid(&self) -> Zxid {

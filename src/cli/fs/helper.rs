@@ -45,6 +45,11 @@ impl Error {
         self.errno() == Some(errno)
     }
 
+    /// A revoked key counts too, since the host can get a new one.
+    fn is_of_outage(&self) -> bool {
+        self.is(Errno::ETIMEDOUT) || self.is(Errno::EKEYREVOKED)
+    }
+
     fn is_of_dead_mount(&self) -> bool {
         self.errno().is_some_and(has_ended)
     }

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::host_list::HostList;
 use super::resolver::{Answer, Resolver, SLOW_LOOKUP};
 use crate::connect_string::format_address;
-use crate::error::ConnectionFailure;
+use crate::error::{ConnectionFailure, FailureKind};
 use crate::tls::{ClientTls, Transport, errors};
 
 /// Time between the starts of two connection attempts.
@@ -72,6 +72,20 @@ impl Attempts {
     pub(crate) fn are_all_rejected(&self) -> bool {
         let attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         !attempts.is_empty() && attempts.iter().all(|(_, failure)| failure.kind().is_rejection())
+    }
+
+    /// Returns whether every server was tried, some have failed in one of these ways, and no other
+    /// has completed a handshake.
+    pub(crate) fn all_reached_failed_as(&self, kinds: &[FailureKind]) -> bool {
+        use FailureKind::{ClosedInHandshake, Other, Rejected, Tls};
+        let is_unreached = |failure: &&ConnectionFailure| {
+            matches!(failure.kind(), ClosedInHandshake | Rejected | Tls | Other)
+                && !IN_PROGRESS.contains(failure)
+        };
+        let attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let failures = attempts.iter().map(|(_, failure)| failure);
+        let mut reached = failures.filter(|failure| !is_unreached(failure)).peekable();
+        reached.peek().is_some() && reached.all(|failure| kinds.contains(&failure.kind()))
     }
 
     pub(crate) fn clear(&self) {

@@ -74,6 +74,13 @@ pub fn expiry(chain: &[CertificateDer<'_>]) -> Option<i64> {
     spans.map(|span| i64::from(span.days) * 86_400 + i64::from(span.secs)).min()
 }
 
+/// Returns whether a certificate was issued for a day or less. Its validity may begin an hour early,
+/// for clocks that are behind.
+pub(crate) fn is_short_lived(certificate: &CertificateDer<'_>) -> bool {
+    let span = parse(certificate).ok().and_then(|it| it.not_before().diff(it.not_after()).ok());
+    span.is_some_and(|span| i64::from(span.days) * 86_400 + i64::from(span.secs) <= 25 * 3600)
+}
+
 /// Checks that a certificate is for `host`. The error lists the hosts in the certificate.
 pub fn check_host(
     certificate: &CertificateDer<'_>,
@@ -168,6 +175,17 @@ mod tests {
             }
         }
         assert_eq!(CACHE.lock().unwrap().len(), CACHED_MAX);
+    }
+
+    #[test]
+    fn a_certificate_for_a_day_is_short_lived_in_spite_of_its_backdating() {
+        let is_short = |seconds| {
+            let mut params = CertificateParams::default();
+            params.not_after = params.not_before + std::time::Duration::from_secs(seconds);
+            is_short_lived(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der())
+        };
+        let verdicts = [60, 25 * 3600, 25 * 3600 + 1, 3650 * 86_400].map(is_short);
+        assert_eq!(verdicts, [true, true, false, false]);
     }
 
     #[test]

@@ -126,7 +126,7 @@ impl Follower<'_> {
 
     /// Reports a failed look, and fails if waiting is of no use.
     fn endure(&mut self, error: Error) -> Result<()> {
-        let is_outage = error.is(Errno::ETIMEDOUT);
+        let is_outage = error.is_of_outage();
         let is_race = error.is(Errno::ENOENT) || error.is(Errno::ESTALE);
         let is_hopeless = match &self.view {
             // No restart revives a bind mount.

@@ -107,3 +107,24 @@ async fn other_servers_are_tried_again_while_a_lookup_hangs() {
     let _listener = refusing.listen(1).unwrap();
     assert_eq!(fixture.connect(Purpose::OpenSession, LIMIT).await.unwrap().address, address);
 }
+
+#[test]
+fn a_rejection_counts_once_no_other_server_may_accept_the_key() {
+    let revoked = ConnectionFailure::new(FailureKind::Revoked, "revoked");
+    let refused = ConnectionFailure::from("connection refused");
+    for (first, second, expected) in [
+        (&revoked, revoked.clone(), true),
+        (&revoked, refused.clone(), true),
+        (&revoked, ConnectionFailure::CLOSED_IN_HANDSHAKE, true),
+        (&revoked, ConnectionFailure::CONNECTING, false),
+        (&revoked, ConnectionFailure::CLOSED, false),
+        (&revoked, ConnectionFailure::new(FailureKind::Expired, "expired"), false),
+        (&refused, refused.clone(), false),
+    ] {
+        let attempts = Attempts::default();
+        attempts.set_reason("zk1", first.clone());
+        attempts.set_reason("zk2", second.clone());
+        let verdict = attempts.all_reached_failed_as(&[FailureKind::Revoked]);
+        assert_eq!(verdict, expected, "{first}, {second}");
+    }
+}

@@ -175,7 +175,7 @@ impl Watches {
         }
         match result {
             // What another host has put into a link must not stop the watch.
-            Err(error) if !error.is(Errno::ETIMEDOUT) && !error.is(Errno::EACCES) => Ok(()),
+            Err(error) if !error.is_of_outage() && !error.is(Errno::EACCES) => Ok(()),
             result => result,
         }
     }
