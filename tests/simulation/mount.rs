@@ -247,6 +247,7 @@ async fn simulate(settings: Settings, idle: Idle) -> Outcome {
     run_lock_files(&world, &idle, &mounts).await;
     scripts::outputs::run(&world, &idle, &mounts).await;
     scripts::exits::run(&world, &idle, &mounts).await;
+    scripts::late::run(&world, &idle, &mounts).await;
     scripts::areas::run(&world, &idle, &mounts).await;
     if world.is_stale {
         stale::run_outage(&world, &idle, &mounts[0]).await;

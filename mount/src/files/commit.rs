@@ -508,16 +508,23 @@ impl Committer {
         self.cache.lock().record(Outcome::Committed(sent_at, inode, content.clone()));
         self.incomplete.lock().kept(&inode.path, &inode.znode.stat, content.stat.mzxid);
 
-        let is_append = matches!(commit, Commit::Modify { changes, .. } if changes.is_append());
-        let known = &inode.znode.stat;
         for other in self.files.of(file.inode) {
-            other.state().sibling_committed(is_append, known, &content.stat);
+            other.state().sibling_committed(commit, &inode.znode.stat, &content.stat);
+            if std::ptr::eq(&*other, file) {
+                continue;
+            }
+            let is_late = self.closes.has_returned(&other);
+            let mut state = other.state();
+            let expected = if is_late { state.expected_after(commit, &value) } else { None };
             // Update the inode's other handles, except those that have truncated it after this
             // change.
-            if !std::ptr::eq(&*other, file) && other.was_emptied_before(file) {
+            if other.was_emptied_before(file) {
                 let is_whole = matches!(commit, Commit::Replace(_));
                 let extent = if is_whole { CommitExtent::Whole } else { CommitExtent::Part };
-                other.state().other_committed(&value, extent);
+                state.other_committed(&value, extent);
+            }
+            if let Some(expected) = expected {
+                state.supply(expected);
             }
         }
 

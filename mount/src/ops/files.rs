@@ -1,6 +1,7 @@
 //! Open files: `OPEN`, `READ`, `WRITE` and `FSYNC`. Requests are answered from memory if possible.
 
 pub(crate) mod close;
+mod replaced;
 mod room;
 pub(crate) mod stop;
 pub(crate) mod unread;
@@ -142,7 +143,12 @@ async fn try_open(
     commit_before_open(fs, caller, number, mode).await?;
     // If an inferred rename proves wrong, the inode counts as deleted, and the next step fails.
     prove_rename(fs, number).await?;
-    let inode = inode_to_open(fs, &resolved, mode).await?;
+    let present = inode_to_open(fs, &resolved, mode);
+    let (inode, replaced) = if mode.truncate && fs.committer.is_hard() {
+        Box::pin(replaced::with_value(fs, &resolved, present)).await?
+    } else {
+        (present.await?, None)
+    };
     let (inode, content) = initial_value(fs, inode, mode).await?;
     // Check the permissions only now, since the steps above may have found a newer ACL.
     fs.access.check(caller, &inode, want::to_open(flags)).await?;
@@ -155,7 +161,7 @@ async fn try_open(
     // lies between adding the handle and setting its fences.
     let fences =
         if mode.truncate { Some(fs.committer.fences_of(caller.thread).await) } else { None };
-    let opened = add(fs, &inode, OpenFile::new(mode, opener, content));
+    let opened = add(fs, &inode, OpenFile::new(mode, opener, content.or(replaced)));
     if let Some((file, fences)) = fs.files.get(opened.handle).zip(fences) {
         fs.committer.set_fences(&file, fences);
     }

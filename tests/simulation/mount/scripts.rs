@@ -6,6 +6,7 @@ pub mod callers;
 pub mod exits;
 pub mod failed_calls;
 pub mod killed_changes;
+pub mod late;
 mod lock_files;
 pub mod old_names;
 pub mod outputs;

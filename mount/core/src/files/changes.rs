@@ -185,6 +185,19 @@ impl Changes {
         result
     }
 
+    /// Returns whether the changes leave everything alone in which `found` differs from `known`.
+    /// Values of different lengths never qualify, since their bytes may have moved.
+    pub(crate) fn spare_differences(&self, known: &[u8], found: &[u8]) -> bool {
+        let length = known.len();
+        let written = self.extents.iter().map(|extent| (extent.start, extent.end()));
+        let truncated = self.keep.map(|keep| (keep, length));
+        let is_same = |(start, end): (usize, usize)| {
+            let range = start.min(length)..end.min(length);
+            known[range.clone()] == found[range]
+        };
+        found.len() == length && written.chain(truncated).all(is_same)
+    }
+
     /// Returns the new value without copying if it is contiguous and does not depend on the old
     /// one.
     pub(crate) fn take_whole(&mut self) -> Option<Vec<u8>> {
@@ -229,6 +242,17 @@ mod tests {
         assert_eq!(changes.apply(b"0"), b"0123");
         assert_eq!(changes.apply(b""), b"123");
         assert_eq!(changes.length(4), 7);
+    }
+
+    #[test]
+    fn differences_are_spared_outside_the_written_and_truncated_ranges() {
+        let mut changes = Changes::truncation(4);
+        changes.write(1, b"XX");
+        changes.write(8, b"XX");
+        assert!(changes.spare_differences(b"abcdef", b"?bc?ef"));
+        for found in ["a?cdef", "ab?def", "abcde?", "abcde", "abcdefg"] {
+            assert!(!changes.spare_differences(b"abcdef", found.as_bytes()), "{found}");
+        }
     }
 
     #[derive(Clone, Debug)]

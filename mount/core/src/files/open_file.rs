@@ -1,6 +1,7 @@
 //! The state of an open file: its value and its uncommitted changes. No I/O: the caller supplies
 //! values and performs commits.
 
+mod late;
 mod limits;
 pub mod stream;
 pub mod usage;
@@ -94,13 +95,22 @@ pub enum Commit {
 impl Commit {
     /// Returns the resulting content of a deleted file. `current` is its content, if known.
     pub(crate) fn apply(self, current: Option<Bytes>) -> Bytes {
-        let (changes, base) = match self {
-            Commit::Replace(data) => return data,
-            Commit::Modify { changes, base } => (changes, base),
-            Commit::ReadModify { changes, base } => (changes, Some(base)),
-        };
-        let current = current.or(base.map(|base| base.data)).unwrap_or_default();
-        changes.apply(&current).into()
+        let base = self.base().map(|base| &*base.data);
+        self.applied_to(current.as_deref().or(base).unwrap_or_default())
+    }
+
+    /// Returns the result of applying the commit to a value.
+    pub fn applied_to(&self, value: &[u8]) -> Bytes {
+        match self {
+            Commit::Replace(data) => data.clone(),
+            Commit::Modify { changes, .. } | Commit::ReadModify { changes, .. } => {
+                changes.apply(value).into()
+            }
+        }
+    }
+
+    pub fn is_append(&self) -> bool {
+        matches!(self, Commit::Modify { changes, .. } if changes.is_append())
     }
 
     /// Returns the value to which the commit's first attempt applies its changes, if it is known.
@@ -625,7 +635,6 @@ impl OpenFile {
         if !self.mode.read
             && let Some(whole) = changes.take_whole()
         {
-            self.value = None;
             return Commit::Replace(whole.into());
         }
 
@@ -658,10 +667,7 @@ impl OpenFile {
     pub fn end_commit(&mut self, committed: Value) {
         self.committing = None;
         self.stream.has_failed = false;
-        // A write-only handle needs the value only for appends, and for the final commit after
-        // interim ones.
-        self.value =
-            (self.mode.read || self.mode.append || self.stream.is_interim).then_some(committed);
+        self.value = Some(committed);
     }
 
     /// Records a value that was committed through another handle.

@@ -1,13 +1,14 @@
 //! The commit of a file whose program has gone on or exited. An outage can delay it for any time.
 //!
 //! Host A runs `job > result` and ends in an outage. Host B then writes `result`. A's value is the
-//! older one, so it must not replace B's when A is back.
+//! older one, so it must not replace B's when A is back. `OpenFile::admits_late` has the rule.
 
 use bytes::Bytes;
 use fuser::Errno;
 use znodefs::ErrorCode::NoAuth;
+use znodefs::Stat;
 use znodefs::client::Operations;
-use znodefs_mount_core::files::open_file::{ClosedAt, Commit};
+use znodefs_mount_core::files::open_file::{ClosedAt, Commit, Value};
 use znodefs_mount_core::znode::Content;
 
 use super::Committer;
@@ -23,70 +24,89 @@ impl Committer {
         file.state().close_queued(closed_at);
     }
 
-    /// Like [`Committer::send`], but fails if the commit has waited for a server while another host has
-    /// written. Only an append is still made then.
+    /// Like [`Committer::send`], but fails if the commit has waited for a server, and would overwrite
+    /// what another host has written meanwhile.
     pub(super) async fn send_after_close(
         &self,
         file: &FileHandle,
         target: &Target,
         commit: &Commit,
     ) -> Result<Content> {
-        match commit {
-            Commit::Replace(data) => return self.replace_after_close(file, target, data).await,
-            Commit::Modify { changes, .. } if !changes.is_append() && self.has_waited(file) => {
-                self.tree.catch_up().await?;
-                let found = self.tree.content_of(target).await?;
-                let value = found.data.unwrap_or_default();
-                let is_newer = found.stat.mzxid > file.state().closed_at().zxid;
-                if is_newer && changes.apply(&value) != value {
-                    return Err(overtaken(target));
-                }
-            }
-            Commit::Modify { .. } | Commit::ReadModify { .. } => {}
+        if commit.is_append() {
+            return self.send(file.inode, target, commit).await;
         }
-        self.send(file.inode, target, commit).await
+        // Even a prompt commit is conditional: the connection may break now, and the request be
+        // sent again much later.
+        let mut base = self.first_base(file, commit)?;
+        loop {
+            if let Some(base) = base
+                && let Some(content) = self.send_onto(file, target, commit, base).await?
+            {
+                return Ok(content);
+            }
+            let found = if self.has_waited(file) { self.read_late(target).await? } else { None };
+            let Some((stat, data)) = found else {
+                return self.send(file.inode, target, commit).await;
+            };
+            self.check_not_replaced(file.inode, target)?;
+            if data.is_none() && !matches!(commit, Commit::Replace(_)) {
+                return Err(target.failure(NoAuth));
+            }
+            if !file.state().admits_late(commit, &stat, data.as_deref()) {
+                return Err(overtaken(target));
+            }
+            base = Some(Value { data: data.unwrap_or_default(), version: stat.version });
+        }
     }
 
     fn has_waited(&self, file: &FileHandle) -> bool {
         self.closes.has_kept() || self.tree.event_gaps() != file.state().closed_at().event_gaps
     }
 
-    async fn replace_after_close(
+    /// Returns a value to which the commit may be applied without a read. A whole new value needs
+    /// only the version.
+    fn first_base(&self, file: &FileHandle, commit: &Commit) -> Result<Option<Value>> {
+        let has_waited = self.has_waited(file);
+        let Commit::Replace(_) = commit else {
+            return Ok(commit.base().filter(|_| !has_waited).cloned());
+        };
+        let stat = self.cache.inode(file.inode)?.znode.stat;
+        let is_admitted = !has_waited || file.state().admits_late(commit, &stat, None);
+        Ok(is_admitted.then(|| Value { data: Bytes::new(), version: stat.version }))
+    }
+
+    /// Returns `None` if the znode no longer has the version of `base`.
+    async fn send_onto(
         &self,
         file: &FileHandle,
         target: &Target,
-        data: &Bytes,
-    ) -> Result<Content> {
-        let closed_at = file.state().closed_at();
-        let mut stat = self.cache.inode(file.inode)?.znode.stat;
-        loop {
-            self.check_not_replaced(file.inode, target)?;
-            if stat.mzxid > closed_at.zxid && self.has_waited(file) {
-                // The value may be that of our own attempt, which has timed out.
-                let found = self.tree.content_of(target).await.unless(NoAuth)?;
-                if found.and_then(|found| found.data).as_ref() != Some(data) {
-                    return Err(overtaken(target));
-                }
+        commit: &Commit,
+        base: Value,
+    ) -> Result<Option<Content>> {
+        match commit {
+            Commit::Replace(data) => {
+                self.check_not_replaced(file.inode, target)?;
+                self.tree.update_data(target, Some(data.clone()), base.version, None).await
             }
-            // The condition matters if the connection breaks now, and the request is sent again.
-            let set = self.tree.update_data(target, Some(data.clone()), stat.version, None);
-            if let Some(content) = set.await? {
-                return Ok(content);
-            }
-            let found = if self.has_waited(file) {
-                self.tree.exists(&target.path, NO_WATCH).await.unless(NoAuth)?
-            } else {
-                None
-            };
-            match found {
-                Some(found) => stat = found.filter(|it| target.is(it)).ok_or(target.missing())?,
-                None => return self.tree.replace_data(target, Some(data.clone())).await,
+            Commit::Modify { changes, .. } | Commit::ReadModify { changes, .. } => {
+                self.apply(file.inode, target, changes, base).await
             }
         }
     }
+
+    /// Returns the stat and the data of a znode, as far as the mount may read them.
+    async fn read_late(&self, target: &Target) -> Result<Option<(Stat, Option<Bytes>)>> {
+        if let Some(Content { data, stat }) = self.tree.content_of(target).await.unless(NoAuth)? {
+            return Ok(Some((stat, Some(data.unwrap_or_default()))));
+        }
+        let Some(found) = self.tree.exists(&target.path, NO_WATCH).await.unless(NoAuth)? else {
+            return Ok(None);
+        };
+        Ok(Some((found.filter(|stat| target.is(stat)).ok_or(target.missing())?, None)))
+    }
 }
 
-fn overtaken(target: &Target) -> Failure {
+pub(super) fn overtaken(target: &Target) -> Failure {
     let reason = "another client has written the file while this mount waited for a server";
     Failure::explained(Errno::ESTALE, &target.path, reason)
 }

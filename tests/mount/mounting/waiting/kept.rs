@@ -277,3 +277,35 @@ fn by_default_a_late_commit_is_made_unless_another_host_has_written_since() {
     assert_eq!(at_last(&host, "cat w/kept w/overtaken w/part"), "late newer newer\n");
     host.mount.sh("grep 'written to /w/overtaken was lost' @status/problems").ok();
 }
+
+/// Lets each output of `gen late` wait for a server while another host runs a script in `w`. Returns
+/// the values in `w`, and the names of the files whose data is reported as lost.
+fn write_late(outputs: &[&str], meanwhile: &str) -> (String, String) {
+    let host = Host::new(LASTING, "echo 0123456789 | tee w/{1,2,3}");
+    let script = |output| start(&host, &format!("cd w; (gen late {output}); echo ended"));
+    let scripts: Vec<_> = outputs.iter().map(script).collect();
+    host.cut();
+    host.go_on();
+    for script in &scripts {
+        script.wait_for("ended");
+    }
+    host.server.mount(&[]).sh(&format!("cd w; {meanwhile}")).ok();
+    host.link.mend();
+    let values = at_last(&host, "cat w/*");
+    let lost = host.mount.sh(r"sed -n 's|.*/w/\(.\) was lost.*|\1|p' @status/problems | sort | xargs");
+    (values.trim().into(), lost.ok().trim().into())
+}
+
+#[test]
+fn a_late_commit_is_stored_if_another_host_has_only_touched_the_file() {
+    let outcome = write_late(&[">1", "1<>2", ">3", ">4"], "touch 1 2 4; echo 9876543210 >3");
+    assert_eq!(outcome, ("late late 56789 9876543210 late".into(), "3".into()));
+}
+
+#[test]
+fn a_late_partial_write_is_stored_beside_that_of_another_host() {
+    let write = "put() { printf $3 | dd of=$1 seek=$2 bs=9 oflag=seek_bytes conv=notrunc; }";
+    let meanwhile = format!("{write}; put 1 7 XY; put 2 3 XY; put 3 9 XYZ; echo >>3");
+    let outcome = write_late(&["1<>1", "1<>2", "1<>3"], &meanwhile);
+    assert_eq!(outcome, ("late 56XY9 012XY56789 012345678XYZ".into(), "2 3".into()));
+}
