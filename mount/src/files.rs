@@ -2,6 +2,7 @@
 //! ([`closes`]) or while they stay open ([`timer`]), and what other programs see until then
 //! ([`length`], [`early_reads`]). Their state and the policy are in [`znodefs_mount_core::files`].
 
+mod batch;
 pub(crate) mod close_queue;
 pub(crate) mod closes;
 pub(crate) mod commit;

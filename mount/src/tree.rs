@@ -35,7 +35,7 @@ use crate::kernel::{Timer, Waiting};
 use crate::options::MountOptions;
 use acl_table::holder_names;
 pub(crate) use binding::Condition;
-pub(crate) use change::next_version;
+pub(crate) use change::{DataUpdate, next_version};
 use change::oversize::Oversize;
 pub(crate) use context::CallProgress;
 pub(crate) use target::Target;

@@ -1,5 +1,8 @@
 //! Measures how the mount's processor time for ordinary calls grows with what else the caller or the
-//! host has: `scripts/bench growth [--rounds=N] [--only=WORD] [OTHER/znode-mount…]`.
+//! host has, and the recovery from an outage with the number of writers:
+//! `scripts/bench growth [--rounds=N] [--only=WORD] [OTHER/znode-mount…]`.
+
+mod recovery;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -60,7 +63,12 @@ pub fn run() -> Result<()> {
     println!("Microseconds of the mount's processor time for a call: medians of {rounds} rounds.");
     println!("write, lock: with the open; write, unlock, opendir: with the close.");
     for program in PROGRAMS.into_iter().filter(|program| title(*program).contains(&only)) {
-        compare(program, &builds, rounds)?;
+        let (kind, few, setting) = program;
+        let measure = |build: &Path, count| measure(build, (kind, count, setting));
+        compare(&title(program), few, &builds, rounds, measure)?;
+    }
+    if recovery::TITLE.contains(&only) {
+        compare(recovery::TITLE, recovery::FEW, &builds, rounds, recovery::measure)?;
     }
     Ok(())
 }
@@ -74,20 +82,25 @@ fn title((kind, _, setting): Program) -> String {
 }
 
 /// Prints the costs of each build at N and 10 N, from alternating rounds.
-fn compare(program: Program, builds: &[PathBuf], rounds: usize) -> Result<()> {
-    let (kind, few, setting) = program;
+fn compare(
+    title: &str,
+    few: usize,
+    builds: &[PathBuf],
+    rounds: usize,
+    measure: impl Fn(&Path, usize) -> Result<Costs>,
+) -> Result<()> {
     let counts = [few, 10 * few];
     let mut samples = vec![[Vec::new(), Vec::new()]; builds.len()];
     for _ in 0..rounds {
         for (build, samples) in builds.iter().zip(&mut samples) {
             for (count, samples) in counts.into_iter().zip(samples) {
-                samples.push(measure(build, (kind, count, setting))?);
+                samples.push(measure(build, count)?);
             }
         }
     }
 
     let names: Vec<_> = samples[0][0][0].iter().map(|(name, _)| name.clone()).collect();
-    println!("\n{}", title(program));
+    println!("\n{title}");
     print_row("", names.iter().cloned());
     for (index, samples) in samples.iter().enumerate() {
         if index > 0 {

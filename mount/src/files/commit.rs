@@ -9,6 +9,7 @@ mod problems;
 mod rebase;
 mod send;
 mod times;
+pub(super) mod together;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};

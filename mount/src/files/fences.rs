@@ -12,6 +12,7 @@ use znodefs_mount_core::locks::table::LockKey;
 use znodefs_mount_core::process::{Opening, TICK};
 
 use super::FileHandle;
+use super::close_queue::Close;
 use super::commit::Committer;
 use super::file_handle::{Fences, Writer};
 use crate::caller::descriptors::Scans;
@@ -133,10 +134,25 @@ impl Committer {
         Ok(())
     }
 
+    /// Returns the files that the end of a lock would commit.
+    pub(super) fn uncommitted_under(&self, fence: &Fence) -> Vec<Arc<FileHandle>> {
+        let mut files = self.files_under(fence);
+        files.retain(|file| file.has_uncommitted() && file.fences().writer.is_some());
+        files
+    }
+
     pub(crate) fn has_uncommitted_under(&self, fence: &Fence) -> bool {
-        self.files_under(fence)
-            .iter()
-            .any(|file| file.has_uncommitted() && file.fences().writer.is_some())
+        !self.uncommitted_under(fence).is_empty()
+    }
+
+    /// Returns the file lock that a `FLUSH` ends, or the locks of the handle of a `RELEASE`.
+    pub(crate) fn locks_ended_by(&self, Close { handle, flush }: Close) -> Vec<Lock> {
+        let registry = self.locks.registry();
+        let is_of_handle = |lock: &&Lock| lock.handles.contains(&handle);
+        match flush {
+            Some((_, key)) => registry.of_file_lock(key).into_iter().cloned().collect(),
+            None => registry.fenced().filter(is_of_handle).cloned().collect(),
+        }
     }
 
     /// With `-o hard`, waits for the commits that must precede the end of a lock for which the

@@ -355,6 +355,13 @@ impl<'a> PendingCall<'a> {
             self.keep_close();
             tree.sleep(POLL_PAUSE).await;
         }
+        // Of the kept closes, only the first one polls for a server.
+        if let Some(close) = &self.close {
+            if self.is_outage() {
+                close.keep();
+            }
+            close.wait_for_turn().await;
+        }
 
         let is_ready = || {
             let is_outage = self.is_outage();
@@ -412,10 +419,14 @@ impl<'a> PendingCall<'a> {
         }
     }
 
-    /// Runs before each attempt of a queued close: verifies the writer's locks after an outage, and
-    /// commits the file of a RELEASE. Fails only with ETIMEDOUT.
+    /// Runs before each attempt of a queued close. After an outage it commits a batch, or else verifies
+    /// the writer's locks. It also commits the file of a RELEASE. Fails only with ETIMEDOUT.
     async fn prepare_close(&self, close: &QueuedClose<'_>) -> Result<()> {
-        if close.is_kept() {
+        close.begin_attempt();
+        if close.is_overdue() {
+            Box::pin(self.fs.committer.commit_batch(close)).await?;
+        }
+        if close.is_overdue() {
             let fences = self.fs.committer.fences_of_commit(&close.file());
             match self.fs.locks.verify_unfenced(&fences).await {
                 Err(failure) if failure.errno() == Errno::ETIMEDOUT => return Err(failure),

@@ -10,6 +10,7 @@ use std::slice::from_ref;
 
 use bytes::Bytes;
 use fuser::Errno;
+use futures_util::future::join_all;
 use znodefs::ErrorCode::{BadVersion, NoNode, NodeExists, NotEmpty, Unimplemented};
 use znodefs::client::{Error, Operations};
 use znodefs::wire::request::CreateRequest;
@@ -24,6 +25,13 @@ use super::catch_up::has_caught_up;
 use super::once::Applied;
 use super::{NO_WATCH, Target, Tree};
 use crate::failure::{Attempt, Failure, Result, Unless, require};
+
+/// A new value for a znode that must still have this version.
+pub(crate) struct DataUpdate {
+    pub target: Target,
+    pub data: Bytes,
+    pub version: i32,
+}
 
 pub(super) fn unknown_outcome(path: &str) -> Failure {
     Failure::explained(Errno::ETIMEDOUT, path, "reply lost: the change may have been made")
@@ -244,6 +252,29 @@ impl Tree {
         }
     }
 
+    /// Sets the data of several znodes in one transaction. Fails with `EOPNOTSUPP` if the servers
+    /// allow no markers.
+    pub(crate) async fn update_all(&self, updates: &[DataUpdate]) -> Result<Vec<Content>> {
+        let mut targets = Vec::new();
+        let mut sets = Vec::new();
+        for DataUpdate { target, data, version } in updates {
+            targets.push(target.clone());
+            let data = Some(data.clone());
+            sets.push(Request::SetData { path: &target.path, data, version: *version });
+        }
+        let applied = self.once(&sets, &targets).await?.ok_or(Errno::EOPNOTSUPP)?;
+
+        let mut contents = Vec::new();
+        for (index, DataUpdate { target, data, version }) in updates.iter().enumerate() {
+            let (applied, data) = (&applied, Some(data.clone()));
+            contents.push(async move {
+                let stat = self.find_set(target, &data, Some(*version), applied, index).await?;
+                Ok(Content { data, stat })
+            });
+        }
+        join_all(contents).await.into_iter().collect()
+    }
+
     /// Finds out whether a [`Tree::update_data`] whose reply was lost has been applied. If so,
     /// returns the znode's current content.
     pub(crate) async fn find_update(
@@ -273,23 +304,24 @@ impl Tree {
         let targets = from_ref(target);
         let set = [Request::SetData { path, data: data.clone(), version: version.unwrap_or(-1) }];
         if let Some(applied) = self.once(&set, targets).await.transpose() {
-            let stat = async { self.find_set(target, data, version, applied?).await };
+            let stat = async { self.find_set(target, data, version, &applied?, 0).await };
             return (stat.await, false);
         }
         self.resolve(targets, || self.set_data(path, data.clone(), version), || ready(Ok(None)))
             .await
     }
 
-    /// Returns the stat right after our `setData`. If the reply was lost, it is reconstructed from
-    /// the marker, since the znode may have been changed or deleted since.
+    /// Returns the stat right after our `setData`, the operation with this index. If the reply was
+    /// lost, it is reconstructed from the marker, since the znode may have been changed or deleted since.
     async fn find_set(
         &self,
         target: &Target,
         data: &Option<Bytes>,
         condition: Option<i32>,
-        applied: Applied,
+        applied: &Applied,
+        index: usize,
     ) -> Result<Stat> {
-        if let Some(Response::Stat(stat)) = applied.records.first() {
+        if let Some(Response::Stat(stat)) = applied.records.get(index) {
             return Ok(*stat);
         }
         let Stat { mzxid, mtime, .. } = applied.created_persistent();

@@ -3,6 +3,7 @@
 mod containers;
 mod failover;
 mod kept;
+mod recovery;
 mod unseen;
 
 use std::path::Path;
@@ -29,9 +30,13 @@ struct Host {
 impl Host {
     /// With `early`, the link is down from the start.
     fn new(options: &str, prepare: &str) -> Host {
+        Host::behind(Proxy::of, options, prepare)
+    }
+
+    fn behind(proxy: fn(&str) -> Proxy, options: &str, prepare: &str) -> Host {
         let server = Znoded::start();
         server.mount(&[]).sh(&format!("mkdir d e w; echo 1 >d/a; echo 2 >e/b; {prepare}")).ok();
-        let (link, port) = (Proxy::of(&server.address()), free_port());
+        let (link, port) = (proxy(&server.address()), free_port());
         if options.contains("early") {
             link.cut();
         }

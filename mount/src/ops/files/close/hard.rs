@@ -27,21 +27,13 @@ pub(crate) fn enqueue(fs: &Filesystem, close: Close) -> Option<QueuedClose<'_>> 
             || committer.closes.has_kept()
             || committer.has_uncommitted_under(&lock.fence)
     };
-    let is_due =
-        file.has_uncommitted() || is_queued || locks_ended_by(fs, close).iter().any(must_wait);
+    let is_due = file.has_uncommitted()
+        || is_queued
+        || committer.locks_ended_by(close).iter().any(must_wait);
     if is_due && !is_queued {
         committer.note_close(&file);
     }
     is_due.then(|| committer.closes.push(close, file))
-}
-
-/// Returns the file lock that a `FLUSH` ends, or the locks of the handle of a `RELEASE`.
-fn locks_ended_by(fs: &Filesystem, Close { handle, flush }: Close) -> Vec<Lock> {
-    let registry = fs.locks.registry();
-    match flush {
-        Some((_, key)) => registry.of_file_lock(key).into_iter().cloned().collect(),
-        None => registry.fenced().filter(|lock| lock.handles.contains(&handle)).cloned().collect(),
-    }
 }
 
 /// Detaches a handle from the unfenced locks that have ended before its close, so that the close
@@ -90,7 +82,7 @@ pub(in crate::ops) async fn commit_before_unlock(fs: &Filesystem, key: LockKey) 
 pub(crate) async fn commit_before_release(fs: &Filesystem, handle: HandleNo) -> Result<()> {
     let Some(file) = fs.files.get(handle) else { return Ok(()) };
     let _barrier = fs.barriers.raise(file.inode);
-    let locks = locks_ended_by(fs, Close { handle, flush: None });
+    let locks = fs.committer.locks_ended_by(Close { handle, flush: None });
 
     // The data of `NAME@fd` needs no commit, since this close deletes its znode.
     let deletes_znode = locks.iter().any(|lock| lock.znode().is_some() && lock.handles == [handle]);

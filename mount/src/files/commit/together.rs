@@ -1,0 +1,228 @@
+//! Sends the commits of a [batch](crate::files::batch): reads all of its files in one round trip,
+//! and sets them in one `multi`, on condition of the versions that it has read.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fuser::Errno;
+use futures_util::future::{join, join_all};
+use tokio::sync::MutexGuard;
+use znodefs::client::Operations;
+use znodefs_mount_core::cache::{Inode, Moment};
+use znodefs_mount_core::files::open_file::Commit;
+use znodefs_mount_core::files::policy::ErrorRecipient;
+use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::locks::registry::Fence;
+use znodefs_mount_core::znode::Content;
+
+use super::late::overtaken;
+use super::{CommitKind, Committer};
+use crate::failure::{Failure, Result};
+use crate::files::FileHandle;
+use crate::tree::{DataUpdate, Target};
+
+/// A file whose changes were taken out of its buffer for a batch.
+pub(in crate::files) struct Member<'a> {
+    pub file: &'a FileHandle,
+    pub inode: Inode,
+    pub commit: Commit,
+    /// The guard of `file.committing`.
+    pub _turn: MutexGuard<'a, ()>,
+}
+
+/// What a batch does with the changes of a member.
+enum Verdict {
+    Store(NewValue),
+    /// The changes are lost, and no program waits for the error.
+    Drop(Failure),
+    /// This member and all later ones return to their buffers.
+    Stop,
+}
+
+/// The `setData` of a file, which all of its members share.
+struct NewValue {
+    update: DataUpdate,
+    /// Whether a member has replaced the value that was read, so that no other host's bytes remain.
+    is_whole: bool,
+}
+
+impl Committer {
+    /// Commits as many of the first members as possible, or reports their changes as lost, and
+    /// returns their number. The other changes return to their buffers, as all do after a failure.
+    pub(in crate::files) async fn commit_together(
+        &self,
+        members: Vec<Member<'_>>,
+    ) -> Result<usize> {
+        let sent_at = self.cache.moment();
+        let found = match self.read_members(&members).await {
+            Ok(found) => found,
+            Err(failure) => {
+                put_back(members);
+                return Err(failure);
+            }
+        };
+
+        let mut values = BTreeMap::<InodeNo, NewValue>::new();
+        let mut stored = Vec::new();
+        let mut done = 0;
+        let mut members = members.into_iter();
+        for member in members.by_ref() {
+            let number = member.inode.number;
+            match self.judge(&member, found.get(&number), values.get(&number)) {
+                Verdict::Store(value) => {
+                    values.insert(number, value);
+                    stored.push(member);
+                }
+                Verdict::Drop(failure) => {
+                    let Member { file, commit, .. } = member;
+                    let recipient = ErrorRecipient::Log;
+                    let _ = self.fail(file, commit, CommitKind::Complete, recipient, failure);
+                }
+                Verdict::Stop => {
+                    put_back([member]);
+                    break;
+                }
+            }
+            done += 1;
+        }
+        put_back(members);
+
+        match self.send_values(&stored, values).await {
+            Ok(contents) => self.conclude_all(stored, sent_at, &contents).await,
+            Err(failure) => {
+                put_back(stored);
+                return Err(failure);
+            }
+        }
+        Ok(done)
+    }
+
+    /// Returns the contents of those files that exist and may be read. Also finds out which of the
+    /// writers' locks were lost in the outage.
+    async fn read_members(&self, members: &[Member<'_>]) -> Result<BTreeMap<InodeNo, Content>> {
+        let targets: BTreeMap<_, _> =
+            members.iter().map(|member| (member.inode.number, Target::of(&member.inode))).collect();
+        let fences = self.fences_of_all(members);
+        let verify = async {
+            if !fences.is_empty() {
+                self.locks.verify().await?;
+            }
+            let each = fences.chunks(1).map(|fence| self.locks.verify_unfenced(fence));
+            join_all(each).await.into_iter().collect::<Result<()>>()
+        };
+        let read = join_all(targets.values().map(|target| self.tree.content_of(target)));
+        let (contents, verified) = join(read, verify).await;
+        verified?;
+
+        let mut found = BTreeMap::new();
+        for (number, content) in targets.into_keys().zip(contents) {
+            match content {
+                Ok(content) => drop(found.insert(number, content)),
+                Err(failure) if failure.errno() == Errno::ETIMEDOUT => return Err(failure),
+                // The ordinary commit knows what to do about this file.
+                Err(_) => {}
+            }
+        }
+        Ok(found)
+    }
+
+    fn fences_of_all(&self, members: &[Member<'_>]) -> Vec<Arc<Fence>> {
+        let fences = members.iter().flat_map(|member| self.fences_of_commit(member.file));
+        let by_id: BTreeMap<_, _> = fences.map(|fence| (fence.id, fence)).collect();
+        by_id.into_values().collect()
+    }
+
+    /// Decides about a member. `earlier` is what the members before it have made of the file.
+    fn judge(
+        &self,
+        Member { file, inode, commit, .. }: &Member<'_>,
+        found: Option<&Content>,
+        earlier: Option<&NewValue>,
+    ) -> Verdict {
+        let target = Target::of(inode);
+        let is_in_place =
+            self.cache.live_inode(inode.number).is_ok_and(|now| now.is_in_place_of(inode));
+        let Some(Content { data, stat }) = found.filter(|_| is_in_place) else {
+            return Verdict::Stop;
+        };
+        let data = data.as_deref().unwrap_or_default();
+        let is_late = self.closes.has_returned(file);
+        if let Err(failure) = self.locks.check_kept(&self.fences_of_commit(file), &inode.path) {
+            return if is_late { Verdict::Drop(failure) } else { Verdict::Stop };
+        } else if file.check_session(self.tree.session_id()).is_err() {
+            return Verdict::Stop;
+        }
+
+        if let Commit::ReadModify { base, .. } = commit {
+            let is_unchanged = base.version == stat.version && base.data == data;
+            if earlier.is_some() || !is_late && !is_unchanged {
+                return Verdict::Stop;
+            }
+        }
+        let is_own = earlier.is_some_and(|earlier| earlier.is_whole);
+        if is_late && !is_own && !file.state().admits_late(commit, stat, Some(data)) {
+            return Verdict::Drop(overtaken(&target));
+        }
+
+        let data = commit.applied_to(earlier.map_or(data, |earlier| &earlier.update.data));
+        if data.len() > self.tree.value_length_max(&inode.path) {
+            return Verdict::Stop;
+        }
+        let is_whole = is_own || matches!(commit, Commit::Replace(_));
+        let update = DataUpdate { target, data, version: stat.version };
+        Verdict::Store(NewValue { update, is_whole })
+    }
+
+    /// Sends the `multi`, under the locks of all members.
+    async fn send_values(
+        &self,
+        members: &[Member<'_>],
+        mut values: BTreeMap<InodeNo, NewValue>,
+    ) -> Result<BTreeMap<InodeNo, Content>> {
+        let Some(first) = members.first() else { return Ok(BTreeMap::new()) };
+        // Watchers get their events in the order of the operations.
+        let (numbers, updates): (Vec<_>, Vec<_>) = members
+            .iter()
+            .filter_map(|member| values.remove_entry(&member.inode.number))
+            .map(|(number, value)| (number, value.update))
+            .unzip();
+
+        let fences = self.fences_of_all(members);
+        let needs_session = members.iter().any(|member| member.file.needs_session());
+        let session = needs_session.then(|| self.tree.session_id());
+        let send = Box::pin(self.tree.update_all(&updates));
+        let send = self.locks.guard_commit(&fences, &first.inode.path, send);
+        let contents = self.tree.bound_to(session, send).await?;
+        Ok(numbers.into_iter().zip(contents).collect())
+    }
+
+    /// Records the commits in their order. The requests that follow a commit share their round trips.
+    async fn conclude_all(
+        &self,
+        members: Vec<Member<'_>>,
+        sent_at: Moment,
+        contents: &BTreeMap<InodeNo, Content>,
+    ) {
+        for Member { file, inode, commit, .. } in &members {
+            self.keep_committed(file, inode, sent_at, contents[&inode.number].clone(), commit);
+        }
+        let mut conclusions = Vec::new();
+        for Member { file, inode, commit, .. } in &members {
+            let stat = contents[&inode.number].stat;
+            conclusions.push(self.conclude(file, &inode.path, commit, CommitKind::Complete, stat));
+        }
+        let signals = join_all(conclusions).await;
+        for (member, signal) in members.iter().zip(signals) {
+            if signal.is_some() {
+                // The close finds the file still interim, and sends the signal itself.
+                member.file.state().fail_commit(None);
+            }
+        }
+    }
+}
+
+fn put_back<'a>(members: impl IntoIterator<Item = Member<'a>>) {
+    for member in members {
+        member.file.state().fail_commit(Some(member.commit.into_changes()));
+    }
+}

@@ -1,0 +1,76 @@
+//! Many programs exit in an outage. The mount commits their data at once and in order, and other
+//! programs go on working.
+
+use std::time::Duration;
+
+use znodefs_tests::Severance;
+
+use super::*;
+
+/// Options with which the session outlasts the outage.
+const LASTING: &str = "timeout=30";
+
+/// Runs `writers.py` in `w`, and lets its processes exit in an outage, which goes on.
+fn write_in_an_outage(host: &Host, order: &str, times: usize, names: &str) {
+    let program = host.scratch.join("writers.py");
+    std::fs::write(&program, include_str!("writers.py")).unwrap();
+    let go = host.scratch.join("go");
+    let arguments = format!("{} {order} {} {times} {names}", program.display(), go.display());
+    let writers = host.start(&format!("cd w; exec python3 -I {arguments}"));
+    writers.wait_for("ready");
+    host.cut();
+    host.go_on();
+    writers.wait_for("ended");
+}
+
+fn wait_for_the_last_close(host: &Host) {
+    wait_until("the files close", LIMIT, || metric(host.port, "open_handles") == Some(0));
+}
+
+#[test]
+fn recovery_takes_far_fewer_round_trips_than_files() {
+    let host = Host::new(LASTING, "touch w/{1..40} w/log");
+    let names = "{1..90} lock{1..30} $(yes log | head -30)";
+    write_in_an_outage(&host, "together", 1, names);
+    host.link.delay(Duration::from_millis(50));
+    let before = host.link.round_trips();
+    host.link.mend();
+    host.mount.sh("mkdir d/unrelated").ok();
+    let round_trips = host.link.round_trips() - before;
+    assert!(round_trips < 50, "{round_trips} round trips for 150 writers");
+    let other = host.server.mount(&[]);
+    other.sh(&format!("cd w; diff <(cat * | sort) <(printf '%s\\n' {names} | sort)")).ok();
+    other.sh("cd w; for lock in lock*; do flock --nonblock $lock true || exit; done").ok();
+}
+
+/// The other host appends while the first transaction of the recovery is held up.
+#[test]
+fn nothing_lands_before_a_kept_commit_that_meets_a_conflict() {
+    let cases = [
+        (Severance::BeforeMulti("/w/data.log"), "other data.log ready\n"),
+        (Severance::AfterMulti("/w/data.log"), "data.log other ready\n"),
+    ];
+    for (severance, expected) in cases {
+        let host = Host::behind(Proxy::severable, LASTING, "touch w/{data.log,ready,lock}");
+        let (other, mut client) = (host.server.mount(&[]), host.client());
+        write_in_an_outage(&host, "in-order", 1, "data.log ready lock");
+        let next = Background::start(&other, "cd w; flock lock cat data.log ready | xargs");
+        host.link.sever(severance);
+        host.link.mend();
+        wait_until("the transaction is sent", LIMIT, || host.link.is_severed());
+        if let Severance::AfterMulti(_) = severance {
+            wait_until("it is applied", LIMIT, || client.data("/w/data.log").unwrap() != "");
+        }
+        other.sh("echo other >>w/data.log").ok();
+        let conflict = client.stat("/w/data.log").unwrap().mzxid;
+        host.link.mend();
+        wait_for_the_last_close(&host);
+
+        assert_eq!(other.sh("sync -d .; cat w/data.log w/ready | xargs").ok(), expected);
+        let [data, ready] = ["/w/data.log", "/w/ready"].map(|it| client.stat(it).unwrap().mzxid);
+        if let Severance::BeforeMulti(_) = severance {
+            assert!(conflict < data && data <= ready, "{conflict:?}, {data:?}, {ready:?}");
+            next.wait_for(expected.trim());
+        }
+    }
+}
