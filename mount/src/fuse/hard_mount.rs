@@ -20,6 +20,7 @@ use std::time::Duration;
 use fuser::Errno;
 use tokio::sync::Notify;
 use znodefs::client::Operations;
+use znodefs::mount_request::CHECK_OFFSET;
 use znodefs_mount_core::cache::ROOT;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_THREAD};
 
@@ -258,7 +259,11 @@ impl<'a> PendingCall<'a> {
             let files = fs.files.of(self.inode);
             files.iter().any(|file| !closes.is_released(file) && file.state().mode().write)
         };
+        let is_locked = |handle| fs.files.get(handle).is_some_and(|it| it.lock_mark().is_some());
         match (self.wait, self.call) {
+            // These two confirm a lock. `znode fs flock` ends its job if they take too long.
+            (_, Call::TestLock(request)) if is_locked(request.handle) => false,
+            (_, Call::Read { offset: CHECK_OFFSET, .. }) => false,
             (Wait::Always | Wait::UntilCommitted, _)
             | (_, Call::Fsync(_) | Call::FsyncDirectory | Call::TestLock(_)) => {
                 closes.blocks_change(self.ticket)

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use znodefs::mount_request::{ask_leader, check_lock};
 use znodefs_tests::Severance;
 
 use super::*;
@@ -73,4 +74,23 @@ fn nothing_lands_before_a_kept_commit_that_meets_a_conflict() {
             next.wait_for(expected.trim());
         }
     }
+}
+
+/// No two of the large files fit into a transaction, so each takes a round trip.
+#[test]
+fn a_lock_is_confirmed_before_the_data_of_other_programs_is_stored() {
+    let host = Host::new(LASTING, "touch w/log");
+    let locked = std::fs::File::open(host.mount.join("w/log")).unwrap();
+    locked.lock().unwrap();
+    write_in_an_outage(&host, "in-order", 200_000, "{10..25} log");
+    let mut client = host.client();
+    host.link.delay(Duration::from_millis(300));
+    host.link.mend();
+    ask_leader(&locked).unwrap();
+    check_lock(&locked).unwrap();
+    assert_eq!(client.stat("/w/25").unwrap().data_length, 0);
+    host.link.delay(Duration::ZERO);
+    drop(locked);
+    wait_for_the_last_close(&host);
+    assert_eq!(client.stat("/w/log").unwrap().data_length, 800_000);
 }
