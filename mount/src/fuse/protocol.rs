@@ -50,7 +50,9 @@ impl Protocol {
         let _ = config.add_capabilities(flags);
         // Any lower limit of the kernel is acceptable.
         let _ = config.set_max_write(WRITE_LENGTH_MAX);
-        let _ = config.set_max_background(64);
+        // Each `RELEASE` that waits out an outage counts as a background request. At the limit, the
+        // kernel blocks the page faults of exec(2) and mmap(2), even if memory could serve them.
+        let _ = config.set_max_background(u16::MAX);
         let Version(major, minor) = config.kernel_abi();
         Protocol { abi: (major, minor), flags: flags.bits() }
     }

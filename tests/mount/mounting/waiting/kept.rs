@@ -48,7 +48,6 @@ fn kept_data_precedes_every_later_call() {
     assert_eq!(at_last(&host, "grep -h . [0-7]/*").trim(), cases.map(|it| it.1).join(" "));
 }
 
-/// The kernel has at most 64 `RELEASE` requests pending.
 #[test]
 fn many_kept_commits_have_the_order_of_their_closes_also_after_a_take_over() {
     for is_taken_over in [false, true] {

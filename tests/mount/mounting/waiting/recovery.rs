@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use znodefs::mount_request::{ask_leader, check_lock};
-use znodefs_tests::Severance;
+use znodefs_tests::proxy::Severance;
 
 use super::*;
 
@@ -12,11 +12,12 @@ use super::*;
 const LASTING: &str = "timeout=30";
 
 /// Runs `writers.py` in `w`, and lets its processes exit in an outage, which goes on.
-fn write_in_an_outage(host: &Host, order: &str, times: usize, names: &str) {
+fn write_in_an_outage(host: &Host, times: usize, lists: &[&str]) {
     let program = host.scratch.join("writers.py");
     std::fs::write(&program, include_str!("writers.py")).unwrap();
     let go = host.scratch.join("go");
-    let arguments = format!("{} {order} {} {times} {names}", program.display(), go.display());
+    let lists: String = lists.iter().map(|names| format!(r#" "$(echo {names})""#)).collect();
+    let arguments = format!("{} {} {times}{lists}", program.display(), go.display());
     let writers = host.start(&format!("cd w; exec python3 -I {arguments}"));
     writers.wait_for("ready");
     host.cut();
@@ -32,7 +33,7 @@ fn wait_for_the_last_close(host: &Host) {
 fn recovery_takes_far_fewer_round_trips_than_files() {
     let host = Host::new(LASTING, "touch w/{1..40} w/log");
     let names = "{1..90} lock{1..30} $(yes log | head -30)";
-    write_in_an_outage(&host, "together", 1, names);
+    write_in_an_outage(&host, 1, &[names]);
     host.link.delay(Duration::from_millis(50));
     let before = host.link.round_trips();
     host.link.mend();
@@ -54,7 +55,7 @@ fn nothing_lands_before_a_kept_commit_that_meets_a_conflict() {
     for (severance, expected) in cases {
         let host = Host::behind(Proxy::severable, LASTING, "touch w/{data.log,ready,lock}");
         let (other, mut client) = (host.server.mount(&[]), host.client());
-        write_in_an_outage(&host, "in-order", 1, "data.log ready lock");
+        write_in_an_outage(&host, 1, &["data.log", "ready", "lock"]);
         let next = Background::start(&other, "cd w; flock lock cat data.log ready | xargs");
         host.link.sever(severance);
         host.link.mend();
@@ -82,15 +83,28 @@ fn a_lock_is_confirmed_before_the_data_of_other_programs_is_stored() {
     let host = Host::new(LASTING, "touch w/log");
     let locked = std::fs::File::open(host.mount.join("w/log")).unwrap();
     locked.lock().unwrap();
-    write_in_an_outage(&host, "in-order", 200_000, "{10..25} log");
+    write_in_an_outage(&host, 200_000, &["{10..25}", "log"]);
     let mut client = host.client();
     host.link.delay(Duration::from_millis(300));
     host.link.mend();
     ask_leader(&locked).unwrap();
     check_lock(&locked).unwrap();
-    assert_eq!(client.stat("/w/25").unwrap().data_length, 0);
+    assert_eq!(client.stat("/w/log").unwrap().data_length, 0);
     host.link.delay(Duration::ZERO);
     drop(locked);
     wait_for_the_last_close(&host);
     assert_eq!(client.stat("/w/log").unwrap().data_length, 800_000);
+}
+
+#[test]
+fn remembered_files_can_be_executed_and_mapped_while_many_closes_wait() {
+    let host = Host::new("timeout=30,stale=1h", "cp $(type -P dash) e/sh");
+    host.mount.sh("cat e/sh e/b >/dev/null").ok();
+    write_in_an_outage(&host, 1, &["{1..70}"]);
+    let map = "import mmap; f = open('e/b'); print(mmap.mmap(f.fileno(), 0, mmap.MAP_PRIVATE)[:1])";
+    let programs = host.start(&format!("e/sh -c 'echo executed'; python3 -I -c \"{map}\""));
+    programs.wait_for("executed");
+    programs.wait_for("b'2'");
+    host.link.mend();
+    wait_for_the_last_close(&host);
 }
