@@ -35,8 +35,8 @@ use crate::kernel::{Timer, Waiting};
 use crate::options::MountOptions;
 use acl_table::holder_names;
 pub(crate) use binding::Condition;
-pub(crate) use change::{DataUpdate, next_version};
 use change::oversize::Oversize;
+pub(crate) use change::{DataUpdate, next_version};
 pub(crate) use context::CallProgress;
 pub(crate) use target::Target;
 
@@ -59,6 +59,10 @@ pub trait Service: Send + Sync + 'static {
     fn submit_as(&self, absolute: &Request<'_>, _relative: &Request<'_>) -> PendingReply {
         self.submit_absolute(absolute)
     }
+
+    /// Reports that the `relative` changes of [`Service::submit_as`] were made as the transaction
+    /// `zxid`, although the reply was lost.
+    fn note_recovered(&self, _relative: &Request<'_>, _zxid: Zxid) {}
 
     /// Like [`Service::submit`] for a read whose result is not cached, so that a filtered watch
     /// need not follow its directories. Nor does it follow those of [`Service::submit_absolute`].
