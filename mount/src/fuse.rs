@@ -164,6 +164,11 @@ impl Served {
         self.filesystem.locks.wait_for_jobs().await;
     }
 
+    /// Reports the data that is kept for closed files as lost, and returns the number of these files.
+    pub(crate) fn drop_kept(&self) -> usize {
+        files::stop::drop_kept(&self.filesystem)
+    }
+
     /// Commits appends to files that are still open. Call it before closing the session.
     pub(crate) async fn commit_at_stop(&self) {
         files::stop::commit_at_stop(&self.filesystem).await;

@@ -49,6 +49,10 @@ const EARLY_LIMIT: Duration = Duration::from_secs(1);
 /// that is longer.
 const HANG_LIMIT: Duration = Duration::from_secs(30);
 
+/// The exit status after a stop that has dropped kept data. The units name it in
+/// `RestartPreventExitStatus=`.
+const DATA_LOST: u8 = 3;
+
 /// The components of a working mount.
 pub(super) struct RunningMount<'a> {
     plan: &'a MountPlan,
@@ -272,8 +276,7 @@ impl<'a> RunningMount<'a> {
         tracing::info!(mountpoint = %self.mountpoint().display(), "unmounted; exiting");
         service_manager::stopping();
         self.kernel.mount.served.stop_replay().await;
-        self.close().await;
-        ExitCode::SUCCESS
+        self.close().await
     }
 
     /// Tells systemd that the mount is ready. Returns the receiver of heartbeats, and the initial
@@ -380,7 +383,7 @@ impl<'a> RunningMount<'a> {
     /// Unmounts, closes the session and stops the replica, each with a timeout. Fails if the
     /// mount remains.
     pub(super) async fn stop(self, signals: &mut StopSignals) -> ExitCode {
-        let mut status = ExitCode::SUCCESS;
+        let mut is_left = false;
         service_manager::stopping();
         // Before the unmount, so that their cleanups find the tree and not the directory below.
         self.kernel.mount.served.end_jobs().await;
@@ -388,7 +391,7 @@ impl<'a> RunningMount<'a> {
         if !self.kernel.mount.served.is_finished() || self.is_mounted() {
             if let Err(error) = self.unmount(signals).await {
                 tracing::error!(path = %self.mountpoint().display(), %error, "cannot unmount");
-                status = ExitCode::FAILURE;
+                is_left = true;
             }
             tokio::select! {
                 () = self.wait_for_users() => {}
@@ -398,8 +401,8 @@ impl<'a> RunningMount<'a> {
                 ),
             }
         }
-        self.close().await;
-        status
+        let status = self.close().await;
+        if is_left { ExitCode::FAILURE } else { status }
     }
 
     /// Waits briefly for the last users of an unmounted tree, and then for the commits of the files
@@ -425,17 +428,29 @@ impl<'a> RunningMount<'a> {
         service_manager::stopping();
         guard.leave_mount();
         self.kernel.mount.served.stop_replay().await;
-        self.close().await;
+        // This status comes first, since it makes systemd replace the dead mount.
+        let _ = self.close().await;
         ExitCode::from(1)
     }
 
-    async fn close(self) {
+    /// Ends the session, and returns the exit status of a stop that has not failed otherwise.
+    async fn close(self) -> ExitCode {
         self.kernel.mount.served.end_jobs().await;
+        let lost = self.kernel.mount.served.drop_kept();
         within_limit("committing open files", self.kernel.mount.served.commit_at_stop()).await;
         within_limit("closing the session", self.kernel.mount.client.close()).await;
         if let Some(replica) = self.replica {
             within_limit("stopping the replica", replica.stop()).await;
         }
+        if lost == 0 {
+            return ExitCode::SUCCESS;
+        }
+        tracing::error!(
+            files = lost,
+            "exiting with data lost: no server has confirmed the files above (check them, and write \
+             them again)"
+        );
+        ExitCode::from(DATA_LOST)
     }
 
     fn is_mounted(&self) -> bool {

@@ -1,21 +1,30 @@
 //! The files that are still open when the mount stops.
 
-use std::sync::Arc;
-
 use znodefs_mount_core::files::policy::Trigger;
 
 use crate::files::FileHandle;
 use crate::ops::Filesystem;
 
-/// Commits the appends of files that are still open, and output that replaces no value. Logs all
-/// other buffered data as lost, and the locks that end with the session.
-pub(crate) async fn commit_at_stop(fs: &Filesystem) {
-    let is_closed = |file: &Arc<FileHandle>| fs.committer.closes.count_of(file) > 0;
-    let (closed, open): (Vec<_>, Vec<_>) = fs.files.all().into_iter().partition(is_closed);
-    for file in closed.iter().filter(|file| file.has_uncommitted()) {
+/// Reports the data that is kept for closed files as lost. Returns the number of those whose
+/// programs no longer wait for the result.
+pub(crate) fn drop_kept(fs: &Filesystem) -> usize {
+    let mut kept = fs.files.all();
+    kept.retain(|file| is_closed(fs, file) && file.has_uncommitted());
+    for file in &kept {
         fs.committer.report_loss(file, "the mount stopped before a server answered");
     }
+    kept.iter().filter(|file| fs.committer.closes.has_returned(file)).count()
+}
 
+fn is_closed(fs: &Filesystem, file: &FileHandle) -> bool {
+    fs.committer.closes.count_of(file) > 0
+}
+
+/// Commits the appends of files that are still open, and output that replaces no value. Logs all
+/// other data of these files as lost, and the locks that end with the session.
+pub(crate) async fn commit_at_stop(fs: &Filesystem) {
+    let mut open = fs.files.all();
+    open.retain(|file| !is_closed(fs, file));
     for file in open {
         // A failed commit has either reported its changes as lost, or left them in the buffer.
         let _ = fs.committer.commit_named(Trigger::Stop, &file).await;

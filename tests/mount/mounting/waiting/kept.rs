@@ -219,8 +219,11 @@ fn a_mount_that_stops_in_an_outage_reports_its_kept_data() {
     host.cut();
     host.go_on();
     assert_eq!(script.code(), 0);
-    assert!(host.mount.stop(Signal::SIGTERM).success());
-    host.mount.process().wait_for_log("the mount stopped before a server answered");
+    assert_eq!(host.mount.stop(Signal::SIGTERM).code(), Some(3));
+    let log = host.mount.process().wait_for_log("the mount stopped before a server answered");
+    assert!(log.lines().last().unwrap().contains("exiting with data lost"), "{log}");
+    let unit = include_str!("../../../../docs/systemd/znode-mount@.service");
+    assert!(unit.lines().any(|line| line == "RestartPreventExitStatus=3"));
 }
 
 #[test]
@@ -291,7 +294,8 @@ fn write_late(outputs: &[&str], meanwhile: &str) -> (String, String) {
     host.server.mount(&[]).sh(&format!("cd w; {meanwhile}")).ok();
     host.link.mend();
     let values = at_last(&host, "cat w/*");
-    let lost = host.mount.sh(r"sed -n 's|.*/w/\(.\) was lost.*|\1|p' @status/problems | sort | xargs");
+    let lost =
+        host.mount.sh(r"sed -n 's|.*/w/\(.\) was lost.*|\1|p' @status/problems | sort | xargs");
     (values.trim().into(), lost.ok().trim().into())
 }
 
