@@ -24,8 +24,8 @@ impl Committer {
         file.state().close_queued(closed_at);
     }
 
-    /// Like [`Committer::send`], but fails if the commit has waited for a server, and would overwrite
-    /// what another host has written meanwhile.
+    /// Like [`Committer::send`] for a queued close. Fails if the commit turns out to be late, and
+    /// would overwrite what another host has written meanwhile.
     pub(super) async fn send_after_close(
         &self,
         file: &FileHandle,
@@ -35,8 +35,8 @@ impl Committer {
         if commit.is_append() {
             return self.send(file.inode, target, commit).await;
         }
-        // Even a prompt commit is conditional: the connection may break now, and the request be
-        // sent again much later.
+        // Even a prompt commit is conditional: the connection may break now, the program exit,
+        // and the request arrive much later.
         let mut base = self.first_base(file, commit)?;
         loop {
             if let Some(base) = base
@@ -44,34 +44,39 @@ impl Committer {
             {
                 return Ok(content);
             }
-            let found = if self.has_waited(file) { self.read_late(target).await? } else { None };
-            let Some((stat, data)) = found else {
+            if !self.is_late(file) && !matches!(commit, Commit::Modify { .. }) {
+                return self.send(file.inode, target, commit).await;
+            }
+            let Some((stat, data)) = self.read_late(target).await? else {
                 return self.send(file.inode, target, commit).await;
             };
             self.check_not_replaced(file.inode, target)?;
             if data.is_none() && !matches!(commit, Commit::Replace(_)) {
                 return Err(target.failure(NoAuth));
             }
-            if !file.state().admits_late(commit, &stat, data.as_deref()) {
+            if self.is_late(file) && !file.state().admits_late(commit, &stat, data.as_deref()) {
                 return Err(overtaken(target));
             }
             base = Some(Value { data: data.unwrap_or_default(), version: stat.version });
         }
     }
 
-    fn has_waited(&self, file: &FileHandle) -> bool {
-        self.closes.has_kept() || self.tree.event_gaps() != file.state().closed_at().event_gaps
+    /// Returns whether the commit has waited for a server, and its program has gone on.
+    fn is_late(&self, file: &FileHandle) -> bool {
+        let event_gaps = file.state().closed_at().event_gaps;
+        let has_waited = self.closes.has_kept() || self.tree.event_gaps() != event_gaps;
+        has_waited && self.closes.has_returned(file)
     }
 
     /// Returns a value to which the commit may be applied without a read. A whole new value needs
     /// only the version.
     fn first_base(&self, file: &FileHandle, commit: &Commit) -> Result<Option<Value>> {
-        let has_waited = self.has_waited(file);
+        let is_late = self.is_late(file);
         let Commit::Replace(_) = commit else {
-            return Ok(commit.base().filter(|_| !has_waited).cloned());
+            return Ok(commit.base().filter(|_| !is_late).cloned());
         };
         let stat = self.cache.inode(file.inode)?.znode.stat;
-        let is_admitted = !has_waited || file.state().admits_late(commit, &stat, None);
+        let is_admitted = !is_late || file.state().admits_late(commit, &stat, None);
         Ok(is_admitted.then(|| Value { data: Bytes::new(), version: stat.version }))
     }
 

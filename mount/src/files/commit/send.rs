@@ -29,7 +29,7 @@ impl Committer {
     ) -> Result<Content> {
         let result = match stage {
             CommitKind::Interim => Box::pin(self.send_interim(file, target, commit)).await,
-            _ if self.closes.has_returned(file) => {
+            _ if self.closes.count_of(file) > 0 => {
                 Box::pin(self.send_after_close(file, target, commit)).await
             }
             _ => self.send(file.inode, target, commit).await,

@@ -312,3 +312,19 @@ fn a_late_partial_write_is_stored_beside_that_of_another_host() {
     let outcome = write_late(&["1<>1", "1<>2", "1<>3"], &meanwhile);
     assert_eq!(outcome, ("late 56XY9 012XY56789 012345678XYZ".into(), "2 3".into()));
 }
+
+/// The program ends while its close still waits for the reply.
+#[test]
+fn a_commit_that_becomes_late_on_its_way_spares_a_newer_value() {
+    let host = Host::new(LASTING, "echo old | tee w/{1,2}");
+    let mut scripts = [">w/1", "1<>w/2"].map(|output| start(&host, &format!("gen late {output}")));
+    host.link.fall_silent();
+    host.go_on();
+    for script in &mut scripts {
+        assert_eq!(script.code(), 0);
+    }
+    host.server.mount(&[]).sh("echo newer | tee w/{1,2}").ok();
+    host.link.speak();
+    assert_eq!(at_last(&host, "cat w/{1,2}"), "newer newer\n");
+    assert_eq!(host.mount.sh("grep -c 'was lost' @status/problems").ok(), "2\n");
+}
