@@ -26,9 +26,11 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     // serde alone would drop an unknown field, and take a missing `Option` for `None`.
     let mut unknown = None;
     let mut decoder = rmp_serde::Deserializer::from_read_ref(bytes);
-    let state = serde_ignored::deserialize(&mut decoder, |field| {
+    // The type of a closure would differ for each `T`, and so would the code for all of its parts.
+    let note: &mut dyn FnMut(serde_ignored::Path<'_>) = &mut |field| {
         unknown.get_or_insert_with(|| field.to_string());
-    });
+    };
+    let state = serde_ignored::deserialize(&mut decoder, note);
     let state = state.map_err(|error| unreadable(error.to_string()))?;
     match unknown {
         Some(field) => Err(unreadable(format!("unknown field `{field}`"))),
