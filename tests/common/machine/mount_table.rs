@@ -28,8 +28,8 @@ pub fn is_anything_mounted_below(directory: &Path) -> bool {
 }
 
 fn entries() -> Vec<MountTableEntry> {
-    let table = std::fs::read_to_string("/proc/self/mountinfo").expect("the mount table");
-    table.lines().filter_map(parse).collect()
+    let table = std::fs::read("/proc/self/mountinfo").expect("the mount table");
+    String::from_utf8_lossy(&table).lines().filter_map(parse).collect()
 }
 
 /// Parses `ID PARENT MAJOR:MINOR ROOT MOUNTPOINT OPTIONS [TAG…] - TYPE SOURCE SUPER_OPTIONS`.
