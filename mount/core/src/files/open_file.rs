@@ -15,6 +15,7 @@ use znodefs_wire::Zxid;
 use super::changes::Changes;
 use crate::kernel::{NO_PROCESS, RawPid, ThreadId};
 use crate::znode::Content;
+pub use late::COMPARED_LENGTH_MAX;
 use stream::Stream;
 use usage::{EarlyRead, Usage};
 
@@ -667,7 +668,11 @@ impl OpenFile {
     pub fn end_commit(&mut self, committed: Value) {
         self.committing = None;
         self.stream.has_failed = false;
-        self.value = Some(committed);
+        // A write-only handle needs the value for appends, for the final commit after interim ones,
+        // and for a late commit.
+        let is_needed = self.mode.read || self.mode.append || self.stream.is_interim;
+        self.value =
+            (is_needed || committed.data.len() <= COMPARED_LENGTH_MAX).then_some(committed);
     }
 
     /// Records a value that was committed through another handle.

@@ -313,6 +313,22 @@ fn a_late_partial_write_is_stored_beside_that_of_another_host() {
     assert_eq!(outcome, ("late 56XY9 012XY56789 012345678XYZ".into(), "2 3".into()));
 }
 
+#[test]
+fn replacing_a_long_value_does_not_download_it() {
+    let host = Host::new(LASTING, "for n in {1..10}; do head -c 20000 /dev/zero >w/$n; done");
+    let sent = || host.mount.sh("sed -n 's/^requests_sent *//p' @status/stats").ok();
+    let sent = || sent().trim().parse::<u64>().unwrap();
+    host.mount.sh("ls -l w; cat w/{1..5} >/dev/null").ok();
+    let requests = |name: u32| {
+        let before = sent();
+        let _file = std::fs::File::create(host.mount.join(format!("w/{name}"))).unwrap();
+        sent() - before
+    };
+    // An open takes more requests if a cache has expired.
+    let (cached, unread) = ((1..=5).map(requests).min(), (6..=10).map(requests).min());
+    assert_eq!(unread, cached);
+}
+
 /// The program ends while its close still waits for the reply.
 #[test]
 fn a_commit_that_becomes_late_on_its_way_spares_a_newer_value() {

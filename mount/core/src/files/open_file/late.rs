@@ -8,6 +8,10 @@ use znodefs_wire::Stat;
 
 use super::{ClosedAt, Commit, OpenFile, Value};
 
+/// The length up to which a handle that only writes fetches and keeps its value for this decision.
+/// A longer one would occupy a slow link, and memory that no cache limits.
+pub const COMPARED_LENGTH_MAX: usize = 16 << 10;
+
 impl OpenFile {
     /// Records that a close of this file enters the queue of a `hard` mount.
     pub fn close_queued(&mut self, at: ClosedAt) {
