@@ -20,6 +20,9 @@ use crate::failure::Result;
 
 /// The bytes of a file in a `multi`, apart from its value and the two copies of its path.
 const FILE_OVERHEAD: usize = 96;
+/// The bytes of a batch. Pings and the confirmations of locks queue behind it on a slow link, and a
+/// server may accept shorter requests than the mount assumes.
+const LENGTH_MAX: usize = 64 << 10;
 
 /// The files to commit for the first closes of the queue.
 struct Batch<'a> {
@@ -67,7 +70,7 @@ impl Committer {
     }
 
     async fn plan_batch<'a>(&self, kept: &'a [KeptClose]) -> Batch<'a> {
-        let room = self.tree.value_length_max("/");
+        let room = self.tree.value_length_max("/").min(LENGTH_MAX);
         let mut batch = Batch { members: Vec::new(), positions: Vec::new(), closes: 0, room };
         for close in kept {
             if self.add_close(&mut batch, close).await.is_none() {

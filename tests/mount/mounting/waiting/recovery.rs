@@ -96,6 +96,21 @@ fn a_lock_is_confirmed_before_the_data_of_other_programs_is_stored() {
     assert_eq!(client.stat("/w/log").unwrap().data_length, 800_000);
 }
 
+/// One transaction with all of them would keep pings off a slow link for longer than a session lasts.
+#[test]
+fn a_transaction_of_the_recovery_stays_short() {
+    let host = Host::new(LASTING, ":");
+    write_in_an_outage(&host, 10_000, &["{10..19}"]);
+    host.link.mend();
+    wait_for_the_last_close(&host);
+    let mut client = host.client();
+    let stats: Vec<_> = (10..20).map(|name| client.stat(&format!("/w/{name}")).unwrap()).collect();
+    for stat in &stats {
+        assert_eq!(stat.data_length, 30_000);
+        assert!(stats.iter().filter(|other| other.mzxid == stat.mzxid).count() <= 2);
+    }
+}
+
 #[test]
 fn remembered_files_can_be_executed_and_mapped_while_many_closes_wait() {
     let host = Host::new("timeout=30,stale=1h", "cp $(type -P dash) e/sh");
