@@ -32,6 +32,8 @@ struct Batch<'a> {
     closes: usize,
     /// The bytes that are left in the request.
     room: usize,
+    /// The bytes by which the members enlarge the tree.
+    growth: usize,
 }
 
 impl Batch<'_> {
@@ -71,7 +73,8 @@ impl Committer {
 
     async fn plan_batch<'a>(&self, kept: &'a [KeptClose]) -> Batch<'a> {
         let room = self.tree.value_length_max("/").min(LENGTH_MAX);
-        let mut batch = Batch { members: Vec::new(), positions: Vec::new(), closes: 0, room };
+        let mut batch =
+            Batch { members: Vec::new(), positions: Vec::new(), closes: 0, room, growth: 0 };
         for close in kept {
             if self.add_close(&mut batch, close).await.is_none() {
                 break;
@@ -112,7 +115,14 @@ impl Committer {
         if !self.is_plain(file, &inode) || is_repeated && !file.state().has_data() {
             return None;
         }
-        batch.room = batch.room.checked_sub(self.length_in_batch(file, &inode, is_repeated))?;
+        let old = inode.length();
+        let new = file.state().pending_length(old).unwrap_or(old);
+        // The servers compare each operation with the use of a quota before the transaction.
+        if new > old && file.state().lacks_room((new + batch.growth) as u64) {
+            return None;
+        }
+        batch.growth += new.saturating_sub(old);
+        batch.room = batch.room.checked_sub(self.length_in_batch(&inode, new, is_repeated))?;
         let commit = file.state().begin_commit()?;
         batch.members.push(Member { file, inode, commit, _turn: turn });
         batch.positions.push(batch.closes);
@@ -139,9 +149,8 @@ impl Committer {
 
     /// Estimates by how many bytes a file enlarges a batch. The old value counts if it is longer,
     /// since the batch reads it.
-    fn length_in_batch(&self, file: &FileHandle, inode: &Inode, is_repeated: bool) -> usize {
+    fn length_in_batch(&self, inode: &Inode, new: usize, is_repeated: bool) -> usize {
         let old = inode.length();
-        let new = file.state().pending_length(old).unwrap_or(old);
         if is_repeated {
             return new.saturating_sub(old);
         }

@@ -34,7 +34,10 @@ impl Host {
     }
 
     fn behind(proxy: fn(&str) -> Proxy, options: &str, prepare: &str) -> Host {
-        let server = Znoded::start();
+        Host::of(Znoded::start(), proxy, options, prepare)
+    }
+
+    fn of(server: Znoded, proxy: fn(&str) -> Proxy, options: &str, prepare: &str) -> Host {
         server.mount(&[]).sh(&format!("mkdir d e w; echo 1 >d/a; echo 2 >e/b; {prepare}")).ok();
         let (link, port) = (proxy(&server.address()), free_port());
         if options.contains("early") {

@@ -112,6 +112,19 @@ fn a_transaction_of_the_recovery_stays_short() {
 }
 
 #[test]
+fn kept_files_do_not_exceed_a_hard_quota_together() {
+    let server = Znoded::configured("enforceQuota=true\n", "");
+    let host = Host::of(server, Proxy::of, LASTING, "touch w/{10..17}");
+    let znode = format!("{} --servers {}", binary("znode").display(), host.server.address());
+    host.mount.sh(&format!("{znode} quota set /w --hard-bytes 1000")).ok();
+    write_in_an_outage(&host, 100, &["{10..17}"]);
+    host.link.mend();
+    wait_for_the_last_close(&host);
+    assert_eq!(host.server.mount(&[]).sh("cat w/* | wc -c").ok(), "900\n");
+    assert_eq!(metric(host.port, "lost_writes_total"), Some(5));
+}
+
+#[test]
 fn remembered_files_can_be_executed_and_mapped_while_many_closes_wait() {
     let host = Host::new("timeout=30,stale=1h", "cp $(type -P dash) e/sh");
     host.mount.sh("cat e/sh e/b >/dev/null").ok();
