@@ -90,13 +90,9 @@ pub(crate) async fn killed(thread: ThreadId) {
 pub(crate) async fn asked_to_stop(thread: ThreadId, grace: Duration) {
     let began = Instant::now();
     let mut polls_at_exit = 0;
-    let mut was_suspended = false;
     let seen = wait_for(thread, |signals| {
-        let is_late = began.elapsed() >= grace;
-        was_suspended |= signals.is_suspended();
-        let is_due = signals.is_ending(&mut polls_at_exit)
-            || signals.asks_to_stop(if is_late { STOP_REQUESTS } else { &[] })
-            || is_late && was_suspended && signals.hides_ctrl_c();
+        let handled = if began.elapsed() < grace { &[] } else { STOP_REQUESTS };
+        let is_due = signals.is_ending(&mut polls_at_exit) || signals.asks_to_stop(handled);
         (!is_due).then_some(if polls_at_exit > 0 { INTERVAL } else { INTERVAL_MAX })
     });
     let unseen = async {
@@ -268,18 +264,6 @@ impl Signals {
         let shared = if self.threads == 1 { self.for_process } else { self.received };
         let requested = (self.for_thread | shared) & set(handled);
         (fatal | requested) & !self.blocked & !self.ignored != 0
-    }
-
-    /// Returns whether Ctrl-Z has gone to this thread of several.
-    fn is_suspended(&self) -> bool {
-        self.received & bit(libc::SIGTSTP) != 0
-    }
-
-    /// For a thread that was suspended, returns whether it was continued and would now miss Ctrl-C.
-    /// Linux still counts it as having a signal, so another thread runs the handler and leaves no
-    /// trace.
-    fn hides_ctrl_c(&self) -> bool {
-        self.threads > 1 && !self.is_suspended() && self.caught & bit(libc::SIGINT) != 0
     }
 
     /// Returns whether a pending signal terminates the process. For most signals the kernel makes

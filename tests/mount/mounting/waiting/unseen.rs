@@ -75,39 +75,26 @@ fn a_kill_ends_the_wait_of_a_caller_that_hidepid_hides() {
     });
 }
 
-/// Starts Python, which runs `before` and then `calls` in an outage, and sends it Ctrl-Z, `fg` and
-/// Ctrl-C while they wait. Returns its exit code.
-fn suspend_and_interrupt(before: &str, calls: &str, count: u64) -> i32 {
+#[test]
+fn after_ctrl_z_a_fatal_ctrl_c_ends_the_wait_although_no_thread_gets_it() {
     let host = Host::new("hard", ":");
-    let mut program = host.start(&format!(
-        "exec python3 -Iuc \"import os, signal, time; from threading import Thread; os.setpgrp(); \
-         [os.stat(name) for name in ('d/a', 'e/b')]; {before}; print('prepared'); input(); {calls}\" \
-         < <(cd /; stand_by >&2; echo)"
-    ));
+    let mut program = host.start(
+        "exec python3 -Iuc \"import os, signal; from threading import Thread; os.setpgrp(); \
+         [os.stat(name) for name in ('d/a', 'e/b')]; signal.signal(signal.SIGINT, signal.SIG_DFL); \
+         print('prepared'); input(); \
+         [Thread(target=os.unlink, args=[name]).start() for name in ('d/a', 'e/b')]; \
+         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])\" \
+         < <(cd /; stand_by >&2; echo)",
+    );
     program.wait_for("prepared");
     host.cut();
     host.go_on();
-    host.has_waiting(count);
+    host.has_waiting(2);
     program.process().signal(Signal::SIGTSTP);
     // Nothing shows that the mount has looked at the signal.
     std::thread::sleep(std::time::Duration::from_secs(1));
-    host.has_waiting(count);
+    host.has_waiting(2);
     program.process().signal(Signal::SIGCONT);
     program.process().signal(Signal::SIGINT);
-    program.code()
-}
-
-#[test]
-fn after_ctrl_z_a_handled_ctrl_c_ends_the_wait_although_a_second_thread_gets_it() {
-    let before = "signal.signal(signal.SIGINT, lambda *_: os._exit(7)); \
-                  Thread(target=time.sleep, args=[60], daemon=True).start()";
-    assert_eq!(suspend_and_interrupt(before, "os.unlink('d/a')", 1), 7);
-}
-
-#[test]
-fn after_ctrl_z_a_fatal_ctrl_c_ends_the_wait_although_no_thread_gets_it() {
-    let before = "signal.signal(signal.SIGINT, signal.SIG_DFL)";
-    let calls = "[Thread(target=os.unlink, args=[name]).start() for name in ('d/a', 'e/b')]; \
-                 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])";
-    assert_eq!(suspend_and_interrupt(before, calls, 2), 130);
+    assert_eq!(program.code(), 130);
 }
