@@ -69,9 +69,12 @@ impl Drop for Interruptible {
     }
 }
 
-/// Returns whether an INTERRUPT can reach the call that this task serves.
-pub(crate) fn is_possible() -> bool {
-    Interrupt::current().is_some()
+/// Waits for the INTERRUPT of the call that this task serves. Returns false at once if none can reach
+/// it.
+pub(crate) async fn wait() -> bool {
+    let Some(interrupt) = Interrupt::current() else { return false };
+    interrupt.arrived().await;
+    true
 }
 
 /// Runs the call of a request. Without `request`, its waits poll `/proc` for signals.

@@ -7,8 +7,6 @@
 //! - those for which the kernel may send none, such as the FLUSH of an exiting thread;
 //! - lock requests that a predecessor has read. It may have read their INTERRUPT too, and `fuser`
 //!   delivers none for a request that it has not read itself.
-//!
-//! Where `/proc` cannot show a thread's signals, the INTERRUPT alone counts as a request to stop.
 
 use std::time::Duration;
 
@@ -95,22 +93,10 @@ pub(crate) async fn asked_to_stop(thread: ThreadId, grace: Duration) {
         let is_due = signals.is_ending(&mut polls_at_exit) || signals.asks_to_stop(handled);
         (!is_due).then_some(if polls_at_exit > 0 { INTERVAL } else { INTERVAL_MAX })
     });
-    let unseen = async {
-        let Some(interrupt) = Interrupt::current() else { return false };
-        interrupt.arrived().await;
-        tokio::time::sleep_until(began + grace).await;
-        !is_visible(thread).await
-    };
     tokio::select! {
         () = seen => {}
-        true = unseen => {}
         () = container_killed() => {}
     }
-}
-
-/// Returns whether `/proc` shows the signals of a thread.
-pub(crate) async fn is_visible(thread: ThreadId) -> bool {
-    inspect_state(thread).await.is_some()
 }
 
 /// Waits until process 1 of the mount's container is being killed. The kernel kills the other

@@ -409,18 +409,19 @@ impl<'a> PendingCall<'a> {
             return Errno::ETIMEDOUT;
         }
 
-        let has_limit = async {
+        // The mount cannot see which signal a caller in another PID namespace has, so any signal
+        // counts, but only after a failover would have ended. An exit causes no INTERRUPT.
+        let as_unseen = async {
             tree.sleep(tree.service().session_timeout()).await;
-            // Nothing else would end the wait of a killed caller, as in the FLUSH of its exit.
-            self.may_be_of_host_init()
-                || !interrupt::is_possible() && !signals.is_visible(thread).await
+            let is_signaled = !self.may_be_of_host_init() && interrupt::wait().await;
+            if is_signaled { Errno::EINTR } else { Errno::ETIMEDOUT }
         };
         tokio::select! {
             biased;
             () = signals.asked_to_stop(thread, tree.failover_left()) => Errno::EINTR,
             () = self.poll_until(|| waiters.is_stopping.load(Ordering::Relaxed)) => Errno::ENOTCONN,
             () = tree.service().revoked() => key_revoked(),
-            true = has_limit => Errno::ETIMEDOUT,
+            errno = as_unseen, if thread == NO_THREAD => errno,
         }
     }
 

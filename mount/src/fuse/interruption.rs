@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use znodefs_mount_core::kernel::{NO_THREAD, ThreadId};
+use znodefs_mount_core::kernel::ThreadId;
 
 use crate::caller::signals;
 use crate::kernel::Waiting;
@@ -18,11 +18,6 @@ pub trait Signals: Send + Sync {
     fn asked_to_stop(&self, thread: ThreadId, _grace: Duration) -> Waiting<()> {
         self.killed(thread)
     }
-
-    /// Returns whether the signals and the exit of a thread can be seen.
-    fn is_visible(&self, thread: ThreadId) -> Waiting<bool> {
-        Box::pin(std::future::ready(thread != NO_THREAD))
-    }
 }
 
 pub(super) struct ProcSignals;
@@ -34,10 +29,6 @@ impl Signals for ProcSignals {
 
     fn asked_to_stop(&self, thread: ThreadId, grace: Duration) -> Waiting<()> {
         Box::pin(signals::asked_to_stop(thread, grace))
-    }
-
-    fn is_visible(&self, thread: ThreadId) -> Waiting<bool> {
-        Box::pin(signals::is_visible(thread))
     }
 }
 

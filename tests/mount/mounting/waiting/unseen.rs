@@ -1,13 +1,11 @@
 //! Callers whose signals `/proc` does not show to the mount.
 
 use nix::sys::signal::Signal;
-use znodefs_tests::{
-    Background, Mount, Proxy, Server, Shell, Znoded, binary, free_port, wait_until,
-};
+use znodefs_tests::{Background, Mount, Proxy, Server, Znoded, free_port, wait_until};
 
 use super::Host;
+use crate::LIMIT;
 use crate::health::metric;
-use crate::{LIMIT, Place};
 
 const AS_NOBODY: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups";
 
@@ -31,48 +29,22 @@ fn outside_the_pid_namespace_only_root_times_out_and_a_kill_ends_the_wait() {
     pattern.wait_for("deny/a");
 }
 
-/// The second program has data to commit when it is killed, and its exit causes no INTERRUPT.
 #[test]
-fn a_kill_ends_the_wait_of_a_caller_that_hidepid_hides() {
+fn before_the_first_connection_a_sidecar_outlasts_the_exit_of_its_child() {
     let server = Znoded::start();
-    server.mount(&[]).sh("mkdir d; touch out").ok();
-    let (link, place, port) = (Proxy::of(&server.address()), Place::new(), free_port());
-    // Only root may open the device here, so the mount keeps that user, without the right to look
-    // into the processes of others.
-    let script = format!(
-        "exec unshare --mount --propagation private sh -c '
-            mount -t proc -o hidepid=invisible,gid=7 proc /proc
-            exec setpriv --bounding-set -sys_ptrace {} -f \
-                -o allow_other,umask=0,timeout=4,metrics=127.0.0.1:{port} {} mnt'",
-        binary("znode-mount").display(),
-        link.address()
-    );
-    // After a failure, only the end of the mount lets these exit.
-    let (mut writer, mut reader);
-    let mut mount = Background::start(&place.directory, &script);
-    mount.process().wait_for_log("mounted ");
-    let root = format!("/proc/{}/cwd/mnt", mount.process().pid());
-    let start = |script: &str| {
-        Background::start(
-            &place.directory,
-            &format!("cd {root}; exec {AS_NOBODY} sh -c '{script}'"),
-        )
-    };
-    writer = start("exec 3> out; echo data >&3; echo ready; exec sleep 60");
-    writer.wait_for("ready");
+    server.mount(&[]).sh("mkdir deny; touch deny/a").ok();
+    let (link, port) = (Proxy::of(&server.address()), free_port());
     link.cut();
-    wait_until("it is cut off", LIMIT, || metric(port, "connected") == Some(0));
-    reader = start("echo d/*");
+    let options = format!("early,allow_other,timeout=40,metrics=127.0.0.1:{port}");
+    let mount = Mount::in_pid_namespace(link.address(), &["-o", &options]);
+    let script = "(cd /; sleep 1; echo exits) & echo deny/*";
+    let pattern = Background::start(&mount, &format!("exec {AS_NOBODY} bash -c '{script}'"));
     wait_until("it waits", LIMIT, || metric(port, "waiting_calls") == Some(1));
-    for program in [&mut reader, &mut writer] {
-        program.process().signal(Signal::SIGKILL);
-    }
-    assert_eq!([reader.code(), writer.code()], [137; 2]);
+    pattern.wait_for("exits");
+    // Nothing shows that the mount has had the INTERRUPT.
+    std::thread::sleep(std::time::Duration::from_millis(500));
     link.mend();
-    let shell = Shell::new(&place.directory);
-    wait_until("the data arrives", LIMIT, || {
-        shell.sh(&format!("cat {root}/out")).stdout == "data\n"
-    });
+    pattern.wait_for("deny/a");
 }
 
 #[test]
