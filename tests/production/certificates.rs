@@ -114,8 +114,7 @@ fn calls_fail_while_the_key_is_revoked_and_kept_data_arrives_with_a_new_one() {
     admin.sh("znode ensemble revoke prod web1").ok();
     wait_for_report(&mut mount, "revoked");
     web1.sh("touch go").ok();
-    assert_eq!([writer.code() == 0, waiter.code() == 0], [true, false]);
-    assert!(waiter.process().log_text().contains(REVOKED));
+    assert_eq!(writer.code(), 0);
     for script in ["ls", "cat lock", "mkdir new"] {
         mount.shell().sh(script).fails(REVOKED);
     }
@@ -124,6 +123,9 @@ fn calls_fail_while_the_key_is_revoked_and_kept_data_arrives_with_a_new_one() {
     let join = format!("znode ensemble join --root {root} prod/web1.bundle");
     admin.sh(&format!("znode ensemble add prod web1 --write && {join}")).ok();
     assert_eq!(mount.shell().sh("mkdir new && cat out").ok(), "kept\n");
+    assert_eq!(waiter.process().exit_status(), None, "a wait for a lock goes on");
+    drop(holder);
+    assert_eq!(waiter.code(), 0);
 }
 
 #[test]

@@ -164,10 +164,7 @@ impl Service for ClientService {
     fn revoked(&self) -> Waiting<()> {
         let client = self.client.clone();
         Box::pin(async move {
-            let mut states = client.state_changes();
             while !client.is_revoked() {
-                // A lock request may wait for hours, and must not poll while it is connected.
-                let _ = states.wait_for(|state| *state != SessionState::Connected).await;
                 tokio::time::sleep(POLL_PAUSE).await;
             }
         })

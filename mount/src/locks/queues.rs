@@ -23,7 +23,7 @@ use znodefs_mount_core::locks::table::{LockKey, LockPlan, LockTable, Range, Unlo
 
 use crate::caller::processes::{Processes, inspect_thread};
 use crate::caller::signals::interrupted;
-use crate::failure::{Failure, Result, key_revoked, require};
+use crate::failure::{Failure, Result, require};
 use crate::kernel::mutex::{Mutex, MutexGuard, order};
 use crate::tree::Tree;
 use take_over::{DuringOutage, TakeOverState, Waiter};
@@ -224,7 +224,7 @@ impl Queues {
             tokio::select! {
                 biased;
                 cleanup = self.remove_leftovers(during_outage) => cleanup?,
-                errno = self.wait_aborted(request) => return Err(errno.into()),
+                () = interrupted(request.waiting) => return Err(Errno::EINTR.into()),
             }
 
             let now = self.tree.now();
@@ -239,32 +239,22 @@ impl Queues {
         // As on a disk, no signal interrupts the request for a free lock. Otherwise a program with
         // a fast timer would restart its call for ever.
         let interrupted_wait = async {
-            let errno = self.wait_aborted(request).await;
+            interrupted(request.waiting).await;
             let left = (asked + GRANT_TIME_MAX).saturating_sub(self.tree.now());
             tokio::select! {
                 biased;
                 () = is_taken.notified() => {}
                 () = self.tree.sleep(left) => {}
             }
-            errno
         };
         tokio::select! {
             biased;
             result = &mut granted => result.unwrap_or(Err(Errno::EIO.into())),
-            errno = interrupted_wait => {
+            () = interrupted_wait => {
                 granted.close();
                 // The lock may have been granted at the same moment.
-                granted.try_recv().unwrap_or(Err(errno.into()))
+                granted.try_recv().unwrap_or(Err(Errno::EINTR.into()))
             }
-        }
-    }
-
-    /// Resolves to an errno when a blocking request must give up.
-    async fn wait_aborted(&self, request: LockRequest) -> Errno {
-        tokio::select! {
-            biased;
-            () = interrupted(request.waiting) => Errno::EINTR,
-            () = self.tree.service().revoked(), if request.waiting.is_some() => key_revoked(),
         }
     }
 
