@@ -78,7 +78,7 @@ pub(super) fn start(
     };
     if let Some((ticket, watched)) = resumed {
         driver.session.resume(ticket, watched);
-        driver.kept_timeout = ticket.keeps_timeout.then_some(ticket.timeout);
+        driver.kept_timeout = ticket.shorter_timeout.map(|_| ticket.timeout);
         if let Some((server, address)) = &ticket.first_server {
             dialer.start_with(server, *address);
             dialer.look_up_all();
@@ -228,7 +228,10 @@ impl ConnectionDriver {
                     dialer.timeout()
                 };
                 self.session.doubts_server = candidate.is_remembered;
-                self.kept_timeout.take_if(|kept| *kept <= self.start.elapsed());
+                if self.kept_timeout.take_if(|kept| *kept <= self.start.elapsed()).is_some() {
+                    self.session.timeout_max = None;
+                    *self.shared.status.kept_timeout() = None;
+                }
                 self.session.config.session_timeout =
                     self.kept_timeout.unwrap_or(self.session_timeout);
                 self.session.connection_opened(self.now(), timeout);

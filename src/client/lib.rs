@@ -224,6 +224,8 @@ struct SessionStatus {
     suspended_at: Mutex<Option<Instant>>,
     session_id: AtomicI64,
     timeout_ms: AtomicU64,
+    /// The longer timeout of a ticket, while the servers still have it. The next ticket has it too.
+    kept_timeout: Mutex<Option<Duration>>,
     last_zxid: AtomicI64,
     last_event_zxid: AtomicI64,
     /// That of a session which the ensemble knows.
@@ -240,6 +242,10 @@ struct SessionStatus {
 }
 
 impl SessionStatus {
+    fn kept_timeout(&self) -> std::sync::MutexGuard<'_, Option<Duration>> {
+        self.kept_timeout.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn barred(&self) -> std::sync::MutexGuard<'_, Option<CertificateDer<'static>>> {
         self.barred.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -290,11 +296,11 @@ impl Client {
         SessionTicket {
             id: if password.is_some() { self.session_id() } else { SessionId(0) },
             password,
-            timeout: self.negotiated_timeout(),
+            timeout: status.kept_timeout().unwrap_or_else(|| self.negotiated_timeout()),
             last_zxid: self.last_zxid(),
             last_event_zxid: Zxid(status.last_event_zxid.load(Ordering::Relaxed)),
             first_server: None,
-            keeps_timeout: false,
+            shorter_timeout: None,
         }
     }
 
@@ -324,7 +330,8 @@ impl Client {
         let status = &client.shared.status;
         status.set_state(SessionState::Suspended);
         status.session_id.store(ticket.id.0, Ordering::Relaxed);
-        status.timeout_ms.store(ticket.timeout.as_millis() as u64, Ordering::Relaxed);
+        status.timeout_ms.store(ticket.first_timeout().as_millis() as u64, Ordering::Relaxed);
+        *status.kept_timeout() = ticket.shorter_timeout.map(|_| ticket.timeout);
         status.last_zxid.store(ticket.last_zxid.0, Ordering::Relaxed);
         status.last_event_zxid.store(ticket.last_event_zxid.0, Ordering::Relaxed);
         *status.password.lock().unwrap_or_else(PoisonError::into_inner) = ticket.password.clone();
@@ -340,6 +347,7 @@ impl Client {
             suspended_at: Mutex::new(None),
             session_id: AtomicI64::new(0),
             timeout_ms: AtomicU64::new(options.session_timeout.as_millis() as u64),
+            kept_timeout: Mutex::new(None),
             last_zxid: AtomicI64::new(0),
             last_event_zxid: AtomicI64::new(0),
             password: Mutex::new(None),

@@ -107,6 +107,8 @@ enum SessionPhase {
 #[derive(Debug)]
 pub(super) struct ClientSession<T> {
     pub(super) config: SessionConfig,
+    /// The timeout to act on, as long as the servers keep a longer one for old leases.
+    pub(super) timeout_max: Option<Duration>,
     phase: SessionPhase,
     session_id: SessionId,
     password: Option<Bytes>,
@@ -166,6 +168,7 @@ impl<T> ClientSession<T> {
             auth.into_iter().partition(|(scheme, _)| scheme == sasl_login::SCHEME);
         ClientSession {
             timeout: config.session_timeout,
+            timeout_max: None,
             config,
             phase: SessionPhase::Disconnected,
             session_id: SessionId(0),
@@ -206,7 +209,8 @@ impl<T> ClientSession<T> {
         self.is_settled = false;
         self.password = ticket.password.clone();
         self.is_global = ticket.password.is_some();
-        self.timeout = ticket.timeout;
+        self.timeout = ticket.first_timeout();
+        self.timeout_max = ticket.shorter_timeout;
         self.last_zxid = ticket.last_zxid;
         self.last_event_zxid = ticket.last_event_zxid;
         for path in watched {
@@ -427,7 +431,8 @@ impl<T> ClientSession<T> {
         self.password = Some(response.password);
         self.is_global |= !read_only;
         self.is_read_only = read_only;
-        self.timeout = Duration::from_millis(response.timeout_ms as u64);
+        let granted = Duration::from_millis(response.timeout_ms as u64);
+        self.timeout = self.timeout_max.map_or(granted, |most| most.min(granted));
         match self.sasl.clone() {
             Some(credential) => {
                 let nonce = format!("{:016x}", self.config.nonces.hash_one(now));

@@ -23,7 +23,7 @@ pub struct SessionTicket {
     pub(super) first_server: Option<(String, SocketAddr)>,
     /// See [`SessionTicket::delay_shorter_timeout`].
     #[serde(skip)]
-    pub(super) keeps_timeout: bool,
+    pub(super) shorter_timeout: Option<Duration>,
 }
 
 impl SessionTicket {
@@ -36,7 +36,7 @@ impl SessionTicket {
             last_zxid: Zxid::ZERO,
             last_event_zxid: Zxid::ZERO,
             first_server: None,
-            keeps_timeout: false,
+            shorter_timeout: None,
         }
     }
 
@@ -50,10 +50,16 @@ impl SessionTicket {
         self.last_zxid
     }
 
-    /// If `timeout` is shorter than the session's, makes the client that resumes it keep the longer
-    /// one until that much time has passed. Leases from before may rely on it until then.
+    /// If `timeout` is shorter than the session's, makes the client that resumes it act on it at once,
+    /// but request the longer one until that much time has passed. Leases from before may rely on it.
     pub fn delay_shorter_timeout(&mut self, timeout: Duration) {
-        self.keeps_timeout = self.id != SessionId(0) && timeout < self.timeout;
+        self.shorter_timeout =
+            (self.id != SessionId(0) && timeout < self.timeout).then_some(timeout);
+    }
+
+    /// Returns the timeout on which the client that resumes the session acts at first.
+    pub(super) fn first_timeout(&self) -> Duration {
+        self.shorter_timeout.unwrap_or(self.timeout)
     }
 }
 

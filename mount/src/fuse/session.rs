@@ -26,7 +26,6 @@ pub(crate) struct ClientService {
     client: Client,
     outside: RootEvents,
     changes: Arc<EventStream>,
-    timeout_max: Duration,
 }
 
 /// Wakes the tasks that wait for watch events. Paths include the chroot, and may lie outside the
@@ -69,12 +68,7 @@ impl ClientService {
         outside: RootEvents,
         changes: Arc<EventStream>,
     ) -> ClientService {
-        ClientService { client, outside, changes, timeout_max: Duration::MAX }
-    }
-
-    /// Reports at most this session timeout, to which the client is going to shorten its own.
-    pub(crate) fn with_timeout_max(self, timeout_max: Duration) -> ClientService {
-        ClientService { timeout_max, ..self }
+        ClientService { client, outside, changes }
     }
 
     pub(crate) fn client(&self) -> &Client {
@@ -146,7 +140,7 @@ impl Service for ClientService {
     }
 
     fn session_timeout(&self) -> Duration {
-        self.client.negotiated_timeout().min(self.timeout_max)
+        self.client.negotiated_timeout()
     }
 
     fn server(&self) -> Option<SocketAddr> {

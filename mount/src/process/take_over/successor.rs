@@ -217,15 +217,13 @@ impl Attempt<'_> {
         // The jobs of `znode fs flock` have leases for the old timeout. They learn the new one from
         // `@status/session` at once, and the servers only when those leases have run out.
         let granted = self.probe.map(|probe| probe.client.negotiated_timeout());
-        let timeout = granted.unwrap_or(options.session_timeout);
-        ticket.delay_shorter_timeout(timeout);
+        ticket.delay_shorter_timeout(granted.unwrap_or(options.session_timeout));
         let client =
             Client::resume(servers, options, &ticket, watched.as_slice(), backlog.clone())?;
         client.abandon_writes_on_slow_servers();
         // Dropping the last clone would close the session, which the predecessor may still need.
         std::mem::forget(client.clone());
-        let service = ClientService::new(client.clone(), outside, events.clone());
-        let service = Arc::new(service.with_timeout_max(timeout));
+        let service = Arc::new(ClientService::new(client.clone(), outside, events.clone()));
         let filesystem = Arc::new(plan.filesystem(service, mount.clock(), identity));
         let successor = Successor::load(filesystem.clone(), device, helper, mount)?;
         let is_early = ticket.session_id() == SessionId(0) && ticket.last_zxid() == Zxid::ZERO;

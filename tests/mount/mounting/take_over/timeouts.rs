@@ -43,3 +43,19 @@ fn a_shorter_timeout_reaches_programs_at_once_and_the_servers_later() {
     });
     mount.sh("rmdir member@eph").ok();
 }
+
+#[test]
+fn a_silent_server_is_left_within_the_shorter_timeout() {
+    let server = Znoded::start();
+    let links = [(); 2].map(|()| Proxy::of(&server.address()));
+    let servers = format!("{},{}", links[0].address(), links[1].address());
+    let mut mount = Mount::of(&servers, &["-o", "timeout=40"]);
+    mount.take_over(&["-o", "timeout=6", &servers]);
+    let script =
+        format!("exec {} fs flock lock sh -c 'echo runs; sleep 7'", binary("znode").display());
+    let mut job = Background::start(&mount, &script);
+    job.wait_for("runs");
+    let connected = read(&mount, "@status/server");
+    links.iter().find(|link| connected.contains(link.address())).unwrap().fall_silent();
+    assert_eq!(job.code(), 0, "{}", job.process().log_text());
+}
