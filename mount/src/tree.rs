@@ -60,10 +60,6 @@ pub trait Service: Send + Sync + 'static {
         self.submit_absolute(absolute)
     }
 
-    /// Reports that the `relative` changes of [`Service::submit_as`] were made as the transaction
-    /// `zxid`, although the reply was lost.
-    fn note_recovered(&self, _relative: &Request<'_>, _zxid: Zxid) {}
-
     /// Like [`Service::submit`] for a read whose result is not cached, so that a filtered watch
     /// need not follow its directories. Nor does it follow those of [`Service::submit_absolute`].
     fn submit_unfollowed(&self, request: &Request<'_>) -> PendingReply {

@@ -120,7 +120,7 @@ impl Tree {
                     // A precondition may fail because our own attempt, whose reply was lost, was
                     // applied. The marker tells.
                     if was_lost && let Some(stat) = self.find_applied(&marker, operations).await? {
-                        return Ok(Some(self.recover(marker, stat, operations)));
+                        return Ok(Some(self.reuse_marker(marker, stat, Vec::new())));
                     }
                     self.return_marker(marker);
                     return Err(failure);
@@ -146,7 +146,7 @@ impl Tree {
                 _ => false,
             };
             if is_in_doubt && let Some(stat) = self.find_applied(&marker, operations).await? {
-                return Ok(Some(self.recover(marker, stat, operations)));
+                return Ok(Some(self.reuse_marker(marker, stat, Vec::new())));
             }
             if was_lost && let Some(call) = CallProgress::current() {
                 call.one_change_unapplied();
@@ -189,16 +189,6 @@ impl Tree {
             self.shared.markers.0.lock().markers.push(marker);
         }
         applied
-    }
-
-    /// Ends a change that only its marker has shown to be applied.
-    fn recover(&self, marker: Marker, stat: Stat, operations: &[Request<'_>]) -> Applied {
-        // The kernel sends no inotify event for a call that has failed.
-        let has_failed = CallProgress::current().is_some_and(|call| call.has_failed());
-        if !self.is_absolute && !has_failed {
-            self.service.note_recovered(&Request::Multi(operations.to_vec()), stat.mzxid);
-        }
-        self.reuse_marker(marker, stat, Vec::new())
     }
 
     /// Returns the marker's stat if an attempt without a reply was applied. Fails if another client
