@@ -60,6 +60,10 @@ pub trait Service: Send + Sync + 'static {
         self.submit_absolute(absolute)
     }
 
+    /// Reports that the `relative` changes of [`Service::submit_as`] were made as the transaction
+    /// `zxid`, although the reply was lost.
+    fn note_recovered(&self, _relative: &Request<'_>, _zxid: Zxid) {}
+
     /// Like [`Service::submit`] for a read whose result is not cached, so that a filtered watch
     /// need not follow its directories. Nor does it follow those of [`Service::submit_absolute`].
     fn submit_unfollowed(&self, request: &Request<'_>) -> PendingReply {
@@ -169,6 +173,8 @@ struct Shared {
     /// The znodes of changes in flight whose identity the mount checks itself, because the leader
     /// cannot. They must not overlap with the deletion of an expired lock.
     compared: barriers::Barriers<Target>,
+    /// The calls that have lost the reply to a change.
+    unsettled: barriers::Barriers<()>,
     shared_sync: catch_up::SharedSync,
     oversize: Oversize,
     /// The last number of znodes that the servers have reported.

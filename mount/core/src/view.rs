@@ -43,7 +43,7 @@ use crate::cache::replies::ReplyCache;
 use crate::events::announced::{Announced, AnnouncedKind};
 use crate::events::announcer::Announcer;
 use crate::events::described::Described;
-use crate::events::echo::{Decided, EchoFilter, ZnodeChange, ZnodeChangeKind};
+use crate::events::echo::{self, Decided, EchoFilter, ZnodeChange, ZnodeChangeKind};
 use crate::events::remote_changes::RemoteChanges;
 use crate::kernel::InodeNo;
 use crate::limit::Limit;
@@ -60,6 +60,8 @@ pub enum ViewInput<'a> {
     Submitted { request_id: u64, request: &'a Request<'a> },
     /// A request was answered, or its reply was lost. `zxid` is that of a successful write.
     Answered { request_id: u64, zxid: Option<Zxid> },
+    /// A write whose reply was lost has turned out to be the transaction `zxid`.
+    Recovered { request: &'a Request<'a>, zxid: Zxid },
     /// A watch fired. `answered` is the last zxid in any reply.
     Reported { event: &'a WatchedEvent, answered: Zxid },
     /// The state of the session changed.
@@ -199,6 +201,7 @@ impl KernelView {
                 self.attributes.end_own_acl(request_id, &mut self.replies);
                 self.echoes.answered(request_id, zxid, &mut decided);
             }
+            ViewInput::Recovered { request, zxid } => self.write_recovered(request, zxid),
             ViewInput::Reported { event, answered } => {
                 let Some(kind) = ZnodeChangeKind::of(event.event_type) else { return };
                 // An event precedes every reply that shows its change, so the change is newer than
@@ -227,6 +230,21 @@ impl KernelView {
         if matches!(event, ViewInput::Answered { .. }) || self.described.is_whole() {
             self.finish_rename_unless_in(None);
         }
+    }
+
+    /// Makes up for the echo of a local write, which was lost with its reply. Otherwise the
+    /// comparison would take the change for a remote one, and watchers would get it twice.
+    fn write_recovered(&mut self, request: &Request<'_>, zxid: Zxid) {
+        if !self.is_announcing {
+            return;
+        }
+        for change in echo::changes_of(request, zxid) {
+            self.announcer.changed_here(&change, self.inodes.shown_shape(&change.path));
+        }
+        // A comparison may already have found later changes of these znodes, which now count as
+        // overtaken.
+        self.announcer.miss(zxid);
+        self.effects.wake();
     }
 
     /// Records the zxid of a watch event, and the state and rename flag that a filtered watch adds

@@ -111,6 +111,10 @@ impl Service for ClientService {
         })
     }
 
+    fn note_recovered(&self, relative: &Request<'_>, zxid: Zxid) {
+        self.changes.note_recovered(relative, zxid);
+    }
+
     fn chroot(&self) -> &str {
         &self.outside.chroot
     }
@@ -312,6 +316,13 @@ impl EventStream {
         let _ = self.filesystem.set(Arc::downgrade(filesystem));
         if let Some(stale) = filesystem.tree.stale() {
             track_staleness(filesystem, self.stale.get_or_init(|| stale.clone()));
+        }
+    }
+
+    /// Records a request as this mount's own transaction `zxid`, after its reply was lost.
+    pub fn note_recovered(&self, request: &Request<'_>, zxid: Zxid) {
+        if let Some(filesystem) = self.filesystem() {
+            filesystem.cache.lock().step(ViewInput::Recovered { request, zxid });
         }
     }
 

@@ -61,6 +61,14 @@ impl Replayer {
             self.tree.sleep(DELAY_MAX.min((self.tree.now() - begun) * DELAY_FACTOR)).await;
         }
 
+        // A program runs `mv t n`, and the reply is lost. Until its call has ended, the rename would
+        // look like another host's. The limit is for a call that itself waits for this comparison.
+        tokio::select! {
+            biased;
+            () = self.tree.settle_lost_replies() => {}
+            () = self.tree.sleep(DELAY_MAX) => {}
+        }
+
         // Programs have seen these unannounced znodes. If one was deleted meanwhile, it is in
         // neither a listing nor the announced state.
         for znode in self.unreported().await {

@@ -46,7 +46,9 @@ impl<K: PartialEq> Barriers<K> {
     /// FUSE request is processed.
     pub(crate) fn raise(&self, key: K) -> Barrier {
         let pending = Arc::new(Semaphore::new(0));
-        self.0.lock().push((key, pending.clone()));
+        let mut all = self.0.lock();
+        all.retain(|(_, pending)| !pending.is_closed());
+        all.push((key, pending.clone()));
         Barrier(pending)
     }
 

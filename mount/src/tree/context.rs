@@ -1,13 +1,14 @@
 //! The context of one attempt to serve a FUSE request. It is task-local, because the requests to the
 //! servers pass through the client's `Operations`, which has no argument for it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::oneshot;
 use znodefs::SessionId;
 
 use super::Condition;
+use super::barriers::Barrier;
 use super::once::lost_reply::LostReply;
 use crate::kernel::mutex::Mutex;
 
@@ -50,6 +51,8 @@ pub(crate) struct CallProgress {
     /// `sync`.
     pub(super) has_caught_up: AtomicBool,
     pub(super) lost_reply: Mutex<Option<LostReply>>,
+    /// Raised when a reply is lost, and dropped with the attempt.
+    pub(super) unsettled: OnceLock<Barrier>,
     /// The limit that the last reply to a write or a `sync` has named for its znode.
     pub(super) length_max: Mutex<Option<u64>>,
     /// Whether the caller gets an error, whatever becomes of the attempt's changes.

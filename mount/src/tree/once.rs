@@ -120,7 +120,7 @@ impl Tree {
                     // A precondition may fail because our own attempt, whose reply was lost, was
                     // applied. The marker tells.
                     if was_lost && let Some(stat) = self.find_applied(&marker, operations).await? {
-                        return Ok(Some(self.reuse_marker(marker, stat, Vec::new())));
+                        return Ok(Some(self.recover(marker, stat, operations)));
                     }
                     self.return_marker(marker);
                     return Err(failure);
@@ -146,7 +146,7 @@ impl Tree {
                 _ => false,
             };
             if is_in_doubt && let Some(stat) = self.find_applied(&marker, operations).await? {
-                return Ok(Some(self.reuse_marker(marker, stat, Vec::new())));
+                return Ok(Some(self.recover(marker, stat, operations)));
             }
             if was_lost && let Some(call) = CallProgress::current() {
                 call.one_change_unapplied();
@@ -191,6 +191,16 @@ impl Tree {
         applied
     }
 
+    /// Ends a change that only its marker has shown to be applied.
+    fn recover(&self, marker: Marker, stat: Stat, operations: &[Request<'_>]) -> Applied {
+        // The kernel sends no inotify event for a call that has failed.
+        let has_failed = CallProgress::current().is_some_and(|call| call.has_failed());
+        if !self.is_absolute && !has_failed {
+            self.service.note_recovered(&Request::Multi(operations.to_vec()), stat.mzxid);
+        }
+        self.reuse_marker(marker, stat, Vec::new())
+    }
+
     /// Returns the marker's stat if an attempt without a reply was applied. Fails if another client
     /// has deleted or overwritten the marker.
     async fn find_applied(
@@ -233,7 +243,7 @@ impl Tree {
             match self.send_marked(marker, &targets, operations).await {
                 Err(Error::ConnectionLoss { .. }) => {
                     *was_lost = true;
-                    lost_reply::record(marker);
+                    lost_reply::record(self, marker);
                 }
                 Err(Error::MultiFailed { index, code, .. })
                     if (1..=targets.len()).contains(&index) =>

@@ -3,6 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
+use znodefs_tests::proxy::Severance;
 use znodefs_tests::{
     Background, DebianZooKeeper, Mount, Proxy, Server, Znoded, wait_for, wait_until,
 };
@@ -398,4 +399,45 @@ fn an_offline_restore_is_reported_as_its_differences() {
     let events = watching.wait_for("CREATE last");
     assert!(expected.iter().all(|event| count(&events, event) == 1), "{events:#?}");
     assert!(!events.iter().any(|event| event.ends_with(" same")), "{events:#?}");
+}
+
+/// Makes a change whose reply is lost, and returns the events. `meanwhile` runs on another mount
+/// before the first one has reconnected.
+fn events_after_a_lost_reply(server: &dyn Server, change: &str, meanwhile: &str) -> Vec<String> {
+    let proxy = Proxy::severable(&server.address());
+    let (here, there) = (Mount::of(proxy.address(), &["-o", "timeout=20"]), server.mount(&[]));
+    here.sh("rm -rf watched; mkdir watched; cd watched; echo 1 >t; echo 2 >old").ok();
+    let is_quiet = || here.sh("cat @status/stats").ok().contains("queued_changes 0");
+    let watching = Inotifywait::without_subdirectories(&here.join("watched"));
+    let names = || there.sh("sync -d .; ls watched").ok();
+    let before = names();
+
+    proxy.sever(Severance::AfterMulti("/watched/"));
+    let mut program = Background::start(&here, &format!("cd watched; {change}"));
+    wait_until("the change is made", LIMIT, || names() != before);
+    there.sh(&format!("cd watched; {meanwhile}")).ok();
+    proxy.mend();
+    assert_eq!(program.code(), 0);
+    wait_until("the comparison has ended", LIMIT, is_quiet);
+    there.sh("mkdir watched/last").ok();
+    let mut events = watching.wait_for("CREATE,ISDIR last");
+    events.pop();
+    events
+}
+
+#[test]
+fn an_own_change_whose_reply_is_lost_is_reported_once() {
+    let server = Znoded::start();
+    let cases = [
+        ("mkdir d", ":", &["CREATE,ISDIR d"][..]),
+        ("mv t n", ":", &["MOVED_FROM t", "MOVED_TO n"]),
+        ("mv t old", ":", &["MOVED_FROM t", "MOVED_TO old"]),
+        ("rm t", ":", &["DELETE t"]),
+        ("mkdir d", "rmdir d", &["CREATE,ISDIR d", "DELETE,ISDIR d"]),
+        ("mv t n", "echo 3 >n", &["MOVED_FROM t", "MOVED_TO n", "MODIFY n", "CLOSE_WRITE n"]),
+    ];
+    for (change, meanwhile, expected) in cases {
+        let events = events_after_a_lost_reply(&server, change, meanwhile);
+        assert_eq!(events, expected, "{change}, and then {meanwhile}");
+    }
 }

@@ -428,6 +428,10 @@ impl Service for Client {
         self.0.stream().submit(relative, || self.0.ask(absolute, true))
     }
 
+    fn note_recovered(&self, relative: &Request<'_>, zxid: Zxid) {
+        self.0.stream().note_recovered(relative, zxid);
+    }
+
     fn submit_absolute(&self, request: &Request<'_>) -> PendingReply {
         if self.0.mutation == Some(Mutation::DenyLostCreations)
             && matches!(request, Request::SetData { path, .. } if path.starts_with("/zookeeper/"))

@@ -231,6 +231,18 @@ impl EchoFilter {
     }
 }
 
+/// Returns the changes that a request has made as the transaction `zxid`, except for sequential
+/// creations, whose names it does not tell.
+pub(crate) fn changes_of(request: &Request<'_>, zxid: Zxid) -> Vec<ZnodeChange> {
+    let mut effects = Vec::new();
+    add_effects(request, &mut effects);
+    effects.retain(|effect| !effect.is_sequential);
+    let after = Zxid(zxid.0 - 1);
+    let change =
+        |ExpectedChange { path, kind, .. }| ZnodeChange { path, kind, zxid: Some(zxid), after };
+    effects.into_iter().map(change).collect()
+}
+
 fn add_effects(request: &Request<'_>, effects: &mut Vec<ExpectedChange>) {
     let exact =
         |path: &str, kind| ExpectedChange { path: path.to_string(), kind, is_sequential: false };

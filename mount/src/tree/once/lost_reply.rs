@@ -29,9 +29,10 @@ pub(crate) enum Verdict {
 }
 
 /// Records that the current call has lost the reply to the change with this marker.
-pub(super) fn record(marker: &Marker) {
+pub(super) fn record(tree: &Tree, marker: &Marker) {
     if let Some(call) = CallProgress::current() {
         *call.lost_reply.lock() = Some(LostReply(Evidence::Marker(marker.clone())));
+        call.unsettled.get_or_init(|| tree.shared.unsettled.raise(()));
     }
 }
 
@@ -44,6 +45,11 @@ pub(super) fn resolved(applied: Option<Zxid>) {
 }
 
 impl Tree {
+    /// Waits until the calls that have lost a reply so far have ended.
+    pub(crate) async fn settle_lost_replies(&self) {
+        self.shared.unsettled.settle(None).await;
+    }
+
     /// Makes sure that a change can no longer be applied, and returns whether it was. Retry it
     /// after an outage.
     pub(crate) async fn cancel(&self, lost: &LostReply) -> Result<Verdict> {
