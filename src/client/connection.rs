@@ -228,10 +228,7 @@ impl ConnectionDriver {
                     dialer.timeout()
                 };
                 self.session.doubts_server = candidate.is_remembered;
-                if self.kept_timeout.take_if(|kept| *kept <= self.start.elapsed()).is_some() {
-                    self.session.timeout_max = None;
-                    *self.shared.status.kept_timeout() = None;
-                }
+                self.end_kept_timeout();
                 self.session.config.session_timeout =
                     self.kept_timeout.unwrap_or(self.session_timeout);
                 self.session.connection_opened(self.now(), timeout);
@@ -402,6 +399,17 @@ impl ConnectionDriver {
             if let Err(failure) = result {
                 return failure;
             }
+        }
+    }
+
+    /// Stops requesting the longer timeout of a ticket once its leases have run out, or its session has
+    /// ended.
+    fn end_kept_timeout(&mut self) {
+        let (now, timeout_max) = (self.now(), &mut self.session.timeout_max);
+        if let Some(kept) = self.kept_timeout.take_if(|kept| *kept <= now || timeout_max.is_none())
+        {
+            *timeout_max = timeout_max.and(Some(kept));
+            *self.shared.status.kept_timeout() = None;
         }
     }
 

@@ -107,7 +107,8 @@ enum SessionPhase {
 #[derive(Debug)]
 pub(super) struct ClientSession<T> {
     pub(super) config: SessionConfig,
-    /// The timeout to act on, as long as the servers keep a longer one for old leases.
+    /// The longest timeout on which a resumed session may rely, whatever a server grants. A new leader
+    /// knows only the one with which the session began, until the client reaches it.
     pub(super) timeout_max: Option<Duration>,
     phase: SessionPhase,
     session_id: SessionId,
@@ -210,7 +211,7 @@ impl<T> ClientSession<T> {
         self.password = ticket.password.clone();
         self.is_global = ticket.password.is_some();
         self.timeout = ticket.first_timeout();
-        self.timeout_max = ticket.shorter_timeout;
+        self.timeout_max = (ticket.id != SessionId(0)).then_some(self.timeout);
         self.last_zxid = ticket.last_zxid;
         self.last_event_zxid = ticket.last_event_zxid;
         for path in watched {
@@ -600,6 +601,7 @@ impl<T> ClientSession<T> {
         self.session_id = SessionId(0);
         self.password = None;
         self.is_global = false;
+        self.timeout_max = None;
         self.watches.clear_one_shot();
         handler.deliver(Delivery::State(SessionState::Expired));
     }

@@ -1,29 +1,53 @@
-//! Take-overs that shorten the session timeout.
+//! Take-overs that change the session timeout.
 
 use znodefs_tests::server::four_letter_word_to;
-use znodefs_tests::{Background, Directory, Mount, Proxy, Server, Znoded, binary, wait_until};
+use znodefs_tests::{
+    Background, Directory, Ensemble, Mount, Proxy, Replicas, Server, Znoded, binary, wait_until,
+};
 
 use super::read;
 use crate::LIMIT;
 
-/// The job ignores SIGTERM, and holds a local lock while it runs.
+fn job(local: &Directory, mount: &Mount, script: &str) -> Background {
+    let (znode, lock) = (binary("znode"), mount.join("lock"));
+    let command = format!("exec {} fs flock {} sh -c", znode.display(), lock.display());
+    Background::start(local, &format!("{command} '{script}'"))
+}
+
+/// Ignores SIGTERM, and holds a local lock while it runs.
+const FIRST_JOB: &str = r#"trap "" TERM; exec 9> running; flock 9; echo runs; exec sleep 60"#;
+const NEXT_JOB: &str = "flock --nonblock running true";
+
 #[test]
 fn a_job_with_a_lease_for_the_old_timeout_ends_before_the_next_holder_starts() {
     let server = Znoded::start();
     let (link, local) = (Proxy::of(&server.address()), Directory::new());
     let mut mount = Mount::of(link.address(), &["-o", "timeout=12"]);
     let other = server.mount(&[]);
-    let job = |mount: &Mount, script: &str| {
-        let (znode, lock) = (binary("znode"), mount.join("lock"));
-        let command = format!("exec {} fs flock {} sh -c", znode.display(), lock.display());
-        Background::start(&local, &format!("{command} '{script}'"))
-    };
-    let first = job(&mount, r#"trap "" TERM; exec 9> running; flock 9; echo runs; exec sleep 60"#);
+    let first = job(&local, &mount, FIRST_JOB);
     first.wait_for("runs");
-    let mut second = job(&other, "flock --nonblock running true");
+    let mut second = job(&local, &other, NEXT_JOB);
     mount.take_over(&["-o", "timeout=4", link.address()]);
     link.cut();
     assert_eq!(second.code(), 0, "{}", second.process().log_text());
+    link.mend();
+}
+
+#[test]
+fn a_job_ends_in_time_for_a_new_leader_that_knows_only_the_shorter_timeout() {
+    let mut ensemble = Ensemble::start(3, 0);
+    let leader = ensemble.leader();
+    let (link, local) = (Proxy::of(&ensemble.address(leader)), Directory::new());
+    let mut mount = Mount::of(link.address(), &["-o", "timeout=4"]);
+    let other = Mount::of(&ensemble.address(ensemble.follower()), &[]);
+    mount.take_over(&["-o", "timeout=30", link.address()]);
+    let first = job(&local, &mount, FIRST_JOB);
+    first.wait_for("runs");
+    let mut second = job(&local, &other, NEXT_JOB);
+    link.cut();
+    ensemble.kill(leader);
+    assert_eq!(second.code(), 0, "{}", second.process().log_text());
+    ensemble.start_again(leader);
     link.mend();
 }
 
