@@ -117,8 +117,17 @@ fn run_plan(plan: &MountPlan, readiness: Readiness) -> ExitCode {
 
     let status = runtime.block_on(mount_and_serve(plan, &mut guard, readiness));
     guard.disarm();
-    // Do not wait for tasks that still wait for a server.
-    runtime.shutdown_background();
+    if status != ExitCode::from(running::DATA_LOST) {
+        // Do not wait for tasks that still wait for a server.
+        runtime.shutdown_background();
+        return status;
+    }
+    // Dropping the tasks of kept closes can log errors, and this message must be the last.
+    runtime.shutdown_timeout(Duration::from_secs(1));
+    tracing::error!(
+        "exiting with data lost: no server has confirmed the files above (check them, and write \
+         them again)"
+    );
     status
 }
 

@@ -51,7 +51,7 @@ const HANG_LIMIT: Duration = Duration::from_secs(30);
 
 /// The exit status after a stop that has dropped kept data. The units name it in
 /// `RestartPreventExitStatus=`.
-const DATA_LOST: u8 = 3;
+pub(super) const DATA_LOST: u8 = 3;
 
 /// The components of a working mount.
 pub(super) struct RunningMount<'a> {
@@ -442,15 +442,7 @@ impl<'a> RunningMount<'a> {
         if let Some(replica) = self.replica {
             within_limit("stopping the replica", replica.stop()).await;
         }
-        if lost == 0 {
-            return ExitCode::SUCCESS;
-        }
-        tracing::error!(
-            files = lost,
-            "exiting with data lost: no server has confirmed the files above (check them, and write \
-             them again)"
-        );
-        ExitCode::from(DATA_LOST)
+        if lost == 0 { ExitCode::SUCCESS } else { ExitCode::from(DATA_LOST) }
     }
 
     fn is_mounted(&self) -> bool {
