@@ -361,7 +361,8 @@ impl ConnectionDriver {
             }
             self.report_established();
             if self.session.is_attached() && !is_settled {
-                dialer.stop_dialing(self.session_timeout);
+                let timeout_max = self.session.timeout_max.unwrap_or(Duration::MAX);
+                dialer.stop_dialing(self.session_timeout.min(timeout_max));
                 is_settled = true;
             }
             let search_at = self.update_search(dialer);

@@ -1,8 +1,12 @@
 //! Take-overs that change the session timeout.
 
+use std::net::TcpListener;
+use std::time::Duration;
+
 use znodefs_tests::server::four_letter_word_to;
 use znodefs_tests::{
-    Background, Directory, Ensemble, Mount, Proxy, Replicas, Server, Znoded, binary, wait_until,
+    Background, Directory, Ensemble, Mount, Proxy, Replicas, Server, Znoded, binary, free_port,
+    wait_until,
 };
 
 use super::read;
@@ -82,4 +86,18 @@ fn a_silent_server_is_left_within_the_shorter_timeout() {
     let connected = read(&mount, "@status/server");
     links.iter().find(|link| connected.contains(link.address())).unwrap().fall_silent();
     assert_eq!(job.code(), 0, "{}", job.process().log_text());
+}
+
+#[test]
+fn a_frozen_server_is_given_up_within_the_timeout_of_the_leases() {
+    let server = Znoded::start();
+    let (link, frozen) = (Proxy::of(&server.address()), format!("127.0.0.1:{}", free_port()));
+    let mut mount = Mount::of(link.address(), &["-o", "timeout=6"]);
+    mount.take_over(&["-o", "timeout=40", &format!("{},{frozen}", link.address())]);
+    let frozen = TcpListener::bind(frozen).unwrap();
+    link.cut();
+    let (mut connection, _) = frozen.accept().unwrap();
+    link.mend();
+    connection.set_read_timeout(Some(Duration::from_secs(12))).unwrap();
+    std::io::copy(&mut connection, &mut std::io::sink()).expect("the mount closes the connection");
 }
