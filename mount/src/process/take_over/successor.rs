@@ -220,6 +220,13 @@ impl Attempt<'_> {
         ticket.delay_shorter_timeout(granted.unwrap_or(options.session_timeout));
         let client =
             Client::resume(servers, options, &ticket, watched.as_slice(), backlog.clone())?;
+        let timeout = client.negotiated_timeout();
+        if ticket.session_id() != SessionId(0) && granted.is_some_and(|granted| granted > timeout) {
+            plan.warn(&format!(
+                "jobs and waiting calls keep the timeout of {timeout:?} until the next session \
+                 (restart the mount)"
+            ));
+        }
         client.abandon_writes_on_slow_servers();
         // Dropping the last clone would close the session, which the predecessor may still need.
         std::mem::forget(client.clone());

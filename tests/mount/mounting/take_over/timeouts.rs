@@ -42,9 +42,10 @@ fn a_job_ends_in_time_for_a_new_leader_that_knows_only_the_shorter_timeout() {
     let mut ensemble = Ensemble::start(3, 0);
     let leader = ensemble.leader();
     let (link, local) = (Proxy::of(&ensemble.address(leader)), Directory::new());
-    let mut mount = Mount::of(link.address(), &["-o", "timeout=4"]);
+    let mut mount = Mount::of(link.address(), &["-o", "timeout=6"]);
     let other = Mount::of(&ensemble.address(ensemble.follower()), &[]);
     mount.take_over(&["-o", "timeout=30", link.address()]);
+    mount.process().wait_for_log("keep the timeout of 6s");
     let first = job(&local, &mount, FIRST_JOB);
     first.wait_for("runs");
     let mut second = job(&local, &other, NEXT_JOB);
