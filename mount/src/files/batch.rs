@@ -14,7 +14,7 @@ use znodefs_mount_core::kernel::NO_THREAD;
 
 use super::FileHandle;
 use super::close_queue::{BATCH_MIN, KeptClose, QueuedClose};
-use super::commit::together::Member;
+use super::commit::together::{Member, put_back};
 use super::commit::{CommitContext, Committer};
 use crate::failure::Result;
 
@@ -50,6 +50,11 @@ impl Committer {
         let mut size = kept.len();
         while size >= BATCH_MIN {
             let Batch { members, positions, closes, .. } = self.plan_batch(&kept[..size]).await;
+            if members.len() == 1 && closes < size {
+                // No other file can join it, and the ordinary commit needs no read.
+                put_back(members);
+                break;
+            }
             match self.commit_together(members).await {
                 Ok(done) => {
                     let left_out = positions.get(done).copied();

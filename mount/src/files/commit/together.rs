@@ -221,7 +221,8 @@ impl Committer {
     }
 }
 
-fn put_back<'a>(members: impl IntoIterator<Item = Member<'a>>) {
+/// Returns the changes of members to their buffers.
+pub(in crate::files) fn put_back<'a>(members: impl IntoIterator<Item = Member<'a>>) {
     for member in members {
         member.file.state().fail_commit(Some(member.commit.into_changes()));
     }

@@ -112,6 +112,19 @@ fn a_transaction_of_the_recovery_stays_short() {
 }
 
 #[test]
+fn files_that_are_too_long_to_share_a_batch_take_one_round_trip_each() {
+    let host = Host::new(LASTING, "touch w/{10..39}");
+    write_in_an_outage(&host, 13_000, &["{10..39}"]);
+    host.link.delay(Duration::from_millis(30));
+    let before = host.link.round_trips();
+    host.link.mend();
+    host.mount.sh("mkdir d/unrelated").ok();
+    let round_trips = host.link.round_trips() - before;
+    assert!(round_trips < 50, "{round_trips} round trips for 30 writers");
+    assert_eq!(host.server.mount(&[]).sh("cat w/* | wc -c").ok(), "1170000\n");
+}
+
+#[test]
 fn kept_files_do_not_exceed_a_hard_quota_together() {
     let server = Znoded::configured("enforceQuota=true\n", "");
     let host = Host::of(server, Proxy::of, LASTING, "touch w/{10..17}");
