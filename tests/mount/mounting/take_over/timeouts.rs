@@ -94,11 +94,13 @@ fn a_frozen_server_is_given_up_within_the_timeout_of_the_leases() {
     let server = Znoded::start();
     let (link, frozen) = (Proxy::of(&server.address()), format!("127.0.0.1:{}", free_port()));
     let mut mount = Mount::of(link.address(), &["-o", "timeout=6"]);
-    mount.take_over(&["-o", "timeout=40", &format!("{},{frozen}", link.address())]);
+    // With fewer than three addresses, the first wait is short anyway.
+    let servers = format!("{},{frozen},127.0.0.1:{}", link.address(), free_port());
+    mount.take_over(&["-o", "timeout=40", &servers]);
     let frozen = TcpListener::bind(frozen).unwrap();
     link.cut();
     let (mut connection, _) = frozen.accept().unwrap();
     link.mend();
-    connection.set_read_timeout(Some(Duration::from_secs(12))).unwrap();
+    connection.set_read_timeout(Some(Duration::from_secs(9))).unwrap();
     std::io::copy(&mut connection, &mut std::io::sink()).expect("the mount closes the connection");
 }
