@@ -66,7 +66,7 @@ impl Replayer {
         tokio::select! {
             biased;
             () = self.tree.settle_lost_replies() => {}
-            () = self.tree.sleep(DELAY_MAX) => {}
+            () = async { self.tree.sleep(DELAY_MAX).await } => {}
         }
 
         // Programs have seen these unannounced znodes. If one was deleted meanwhile, it is in
