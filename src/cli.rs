@@ -30,12 +30,12 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use znodefs::client::ConnectString;
-use znodefs::connection::ConnectionArguments;
-use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
-use znodefs::program::mounted;
-use znodefs::program::output::print_usage;
-use znodefs::program::packaging::{self, Manual};
+use znodefs_client::ConnectString;
+use znodefs_common::connection::ConnectionArguments;
+use znodefs_common::program::log::{self, LogEnd, LogOptions, LogTarget};
+use znodefs_common::program::mounted;
+use znodefs_common::program::output::print_usage;
+use znodefs_common::program::packaging::{self, Manual};
 
 use arguments::parse_servers_after_command;
 use commands::Command;
@@ -161,7 +161,7 @@ fn check_data(command: &mut clap::Command, matches: &ArgMatches) -> Result<(), c
     let Some(option) = arguments::misspelled_option(command, data) else { return Ok(()) };
     let message = format!(
         "unknown option '{}' (did you mean '--{option}'? to store it as data, put -- before it)",
-        znodefs::escape::foreign(data)
+        znodefs_client::escape::foreign(data)
     );
     Err(command.error(clap::error::ErrorKind::UnknownArgument, message))
 }

@@ -12,7 +12,6 @@ use std::time::{Duration, SystemTime};
 
 use fuser::Errno;
 use tokio::sync::Notify;
-use znodefs::Stat;
 use znodefs_mount_core::cache::file_times;
 use znodefs_mount_core::cache::inode_table::{Inode, InodeTable};
 use znodefs_mount_core::cache::journal::Moment;
@@ -23,6 +22,7 @@ use znodefs_mount_core::kernel::{Forget, InodeNo};
 use znodefs_mount_core::view::effects::ViewEffect;
 use znodefs_mount_core::view::{KernelView, ViewOptions};
 use znodefs_mount_core::znode::{Content, Znode};
+use znodefs_wire::Stat;
 
 use crate::failure::{Result, require};
 use crate::kernel::mutex::{MappedMutexGuard, Mutex, MutexGuard, order};

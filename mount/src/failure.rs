@@ -4,10 +4,10 @@
 use std::fmt::Display;
 
 use fuser::Errno;
-use znodefs::ErrorCode;
-use znodefs::client::Error;
+use znodefs_client::Error;
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::naming::NameError;
+use znodefs_wire::ErrorCode;
 
 pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
 

@@ -33,7 +33,7 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::naming::MARKER_PREFIX;
 
 use crate::inotify::supervisor::{EventsDefect, ReplayHelper};

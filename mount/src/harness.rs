@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::task::{Context, Poll, Waker};
 
 use fuser::{Errno, FileAttr};
-use znodefs::file_view::FileKind;
+use znodefs_file_view::FileKind;
 pub use znodefs_mount_core::cache::inode_table::ROOT;
 pub use znodefs_mount_core::kernel::{
     Forget, HandleNo, InodeNo, ReplayAction, ReplayCommand, ThreadId,
@@ -48,7 +48,7 @@ pub mod replayer {
 
 /// The steps of a take-over that concern the file system.
 pub mod take_over {
-    use znodefs::Zxid;
+    use znodefs_wire::Zxid;
 
     use super::{Caller, Filesystem, LockRequest, Result};
     use crate::fuse::call::Call;

@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::time::{Duration, SystemTime};
 
 use fuser::{FileType, TimeOrNow};
-use znodefs::file_view::FileKind;
+use znodefs_file_view::FileKind;
 use znodefs_mount_core::kernel::{Forget, InodeNo, ReplayCommand};
 use znodefs_mount_core::znode::Shape;
 

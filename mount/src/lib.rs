@@ -5,7 +5,7 @@
 //! `docs/semantics.md` the effect of each system call. Only tests need the module `harness`.
 //! This crate is internal: the supported API is `znodefs-client`.
 
-// `println!` and `eprintln!` panic when the output cannot be written: see `znodefs::program`.
+// `println!` and `eprintln!` panic when the output cannot be written: see `znodefs_common::program`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 #![allow(missing_docs, reason = "used only in this repository")]
 #![cfg_attr(feature = "harness", warn(unreachable_pub))]

@@ -20,9 +20,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 
 use fuser::Errno;
-use znodefs::client::Operations;
-use znodefs::program::log::Limiter;
-use znodefs::{Stat, Zxid};
+use znodefs_client::Operations;
+use znodefs_common::program::log::Limiter;
 use znodefs_mount_core::kernel::{InodeNo, NO_THREAD, ThreadId};
 use znodefs_mount_core::locks::ephemerals::{Ephemeral, Ephemerals};
 use znodefs_mount_core::locks::holder::{HOLDER_GRACE_PERIOD, LockedFile};
@@ -30,6 +29,7 @@ use znodefs_mount_core::locks::registry::{Lock, LockId, Registry, ids};
 use znodefs_mount_core::process::{Opening, ProcessId};
 use znodefs_mount_core::rename::NewStats;
 use znodefs_mount_core::znode::OwnZnode;
+use znodefs_wire::{Stat, Zxid};
 
 use crate::caller::processes::Processes;
 use crate::failure::{Attempt, Failure, Result};

@@ -37,7 +37,7 @@ pub struct MountOptions {
     /// With `allow_root`, allow this user too.
     pub allow_user: Option<u32>,
     /// The authenticated identities as (scheme, id) of an ACL entry: for the digest scheme
-    /// `("digest", znodefs::acl::digest_id("user:password"))`. If there are any, chmod edits the
+    /// `("digest", znodefs_wire::acl::digest_id("user:password"))`. If there are any, chmod edits the
     /// ACL.
     pub identities: Vec<(String, String)>,
     /// The subject of the certificate that the mount shows to the servers. It has the permissions

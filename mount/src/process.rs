@@ -25,8 +25,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
-use znodefs::program::log;
-use znodefs::program::{descriptors, memory, output, service_manager};
+use znodefs_common::program::{descriptors, log, memory, output, service_manager};
 
 use crate::inotify::helper;
 use cli::{EarlyExit, MountSource};

@@ -26,10 +26,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use znodefs::client::{Error, Operations, Reply, SessionState};
-use znodefs::recipe::EventHub;
-use znodefs::wire::{FRAME_LENGTH_MAX_DEFAULT, Request};
-use znodefs::{SessionId, Stat, Zxid};
+use znodefs_client::recipe::EventHub;
+use znodefs_client::{Error, Operations, Reply, SessionState};
+use znodefs_wire::{FRAME_LENGTH_MAX_DEFAULT, Request, SessionId, Stat, Zxid};
 
 use crate::kernel::{Timer, Waiting};
 use crate::options::MountOptions;

@@ -9,9 +9,9 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches, Parser};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
-use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
-use znodefs::program::packaging::{self, Manual};
-use znodefs::program::{descriptors, help, memory, output, service_manager};
+use znodefs_common::program::log::{self, LogEnd, LogOptions, LogTarget};
+use znodefs_common::program::packaging::{self, Manual};
+use znodefs_common::program::{descriptors, help, memory, output, service_manager};
 
 use crate::config::{ConfigError, LoadedConfig, ServerConfig};
 use crate::error::StartError;
@@ -179,8 +179,10 @@ fn misspelled_tool() -> Option<clap::Error> {
         return None;
     }
     let meant = help::similar_subcommand(&command, &word)?;
-    let message =
-        format!("unknown command '{}' (did you mean '{meant}'?)", znodefs::escape::whole(&word));
+    let message = format!(
+        "unknown command '{}' (did you mean '{meant}'?)",
+        znodefs_client::escape::whole(&word)
+    );
     Some(command.error(clap::error::ErrorKind::InvalidSubcommand, message))
 }
 

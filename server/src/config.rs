@@ -1,8 +1,8 @@
 //! Configuration of a replica: values, defaults and errors. Reads the configuration file and
 //! `myid`, and opens nothing else.
 //!
-//! `znodefs::properties` parses the syntax, `keys` lists and interprets the keys, and
-//! `znodefs::wire::membership` parses the members of an ensemble.
+//! `znodefs_common::properties` parses the syntax, `keys` lists and interprets the keys, and
+//! `znodefs_wire::membership` parses the members of an ensemble.
 
 pub(crate) mod audit;
 pub(crate) mod client_tls;
@@ -21,16 +21,16 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tracing::{info, warn};
-use znodefs::properties::{self, FileLine, Property, SyntaxError};
-use znodefs::text_file;
-use znodefs::wire::FRAME_LENGTH_MAX_DEFAULT;
+use znodefs_client::text_file;
+use znodefs_common::properties::{self, FileLine, Property, SyntaxError};
+use znodefs_wire::FRAME_LENGTH_MAX_DEFAULT;
 
 use client_tls::{ClientAuth, ClientTlsConfig, PortSecurity};
 use tls::QuorumTlsConfig;
-use znodefs::wire::membership::{HostPort, Member, is_any_address};
 use znodefs_core::authentication::AuthenticationSettings;
 use znodefs_core::scheme::SchemeSet;
 use znodefs_core::zab::ServerId;
+use znodefs_wire::membership::{HostPort, Member, is_any_address};
 
 use audit::AuditTarget;
 use limits::LimitSettings;

@@ -4,9 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use znodefs::Zxid;
 use znodefs_core::codec::CodecError;
 use znodefs_core::zab::ServerId;
+use znodefs_wire::Zxid;
 
 use crate::config::audit::AuditTarget;
 use crate::persistence::disk::file::FileDiskError;

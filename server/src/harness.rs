@@ -53,7 +53,7 @@ pub mod frame {
 
 /// Reading configurations.
 pub mod config {
-    pub use znodefs::properties;
+    pub use znodefs_common::properties;
 
     pub use crate::config::keys;
 }

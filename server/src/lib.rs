@@ -7,7 +7,7 @@
 //! `znode-mount` embeds a [`Server`]; only tests need the module `harness`.
 //! This crate is internal: the supported API is `znodefs-client`.
 
-// These macros panic when the output cannot be written: see `znodefs::program`.
+// These macros panic when the output cannot be written: see `znodefs_common::program`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 #![allow(missing_docs, reason = "used only in this repository")]
 #![cfg_attr(feature = "harness", warn(unreachable_pub))]

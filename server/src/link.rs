@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
-use znodefs::tls::Transport;
+use znodefs_client::tls::Transport;
 
 use endpoint::{Endpoint, Host, Members};
 use handshake::Hello;

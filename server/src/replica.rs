@@ -33,7 +33,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use tracing::{error, info};
-use znodefs::{Epoch, SessionId, Zxid};
 use znodefs_core::RequestProcessor;
 use znodefs_core::request_processor::{RequestProcessorOptions, SavedWriteTimes, WriteTimes};
 use znodefs_core::session_id::{ImportedSessions, PasswordKey, SessionIdAllocator};
@@ -41,6 +40,7 @@ use znodefs_core::session_tracker::SessionTracker;
 use znodefs_core::tree::access::CheckedReaders;
 use znodefs_core::txn::Txn;
 use znodefs_core::zab;
+use znodefs_wire::{Epoch, SessionId, Zxid};
 
 use crate::config::ServerConfig;
 use crate::error::FatalError;

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{debug, info, warn};
-use znodefs::program::descriptors;
+use znodefs_common::program::descriptors;
 
 use crate::base::address;
 use crate::base::environment::Environment;
@@ -270,7 +270,7 @@ fn open_history(shared: &mut SharedState) -> std::io::Result<()> {
 
 /// Returns `None` without `ssl.roles`.
 fn load_revoked_keys(config: &ServerConfig) -> io::Result<Option<RevokedKeys>> {
-    let file = config.data_dir.join(znodefs::wire::role::revocation::FILE_NAME);
+    let file = config.data_dir.join(znodefs_wire::role::revocation::FILE_NAME);
     let revoked = config.authentication.has_roles().then(|| RevokedKeys::load(&file));
     revoked.transpose().map_err(|error| {
         io::Error::new(error.kind(), format!("cannot read {}: {error}", file.display()))

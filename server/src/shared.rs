@@ -28,11 +28,11 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::TaskTracker;
 use tracing::warn;
-use znodefs::program::log::Limiter;
-use znodefs::wire::membership::Member;
+use znodefs_common::program::log::Limiter;
 use znodefs_core::authentication::FailedAttempts;
 use znodefs_core::session_id::PasswordKey;
 use znodefs_core::zab::ServerId;
+use znodefs_wire::membership::Member;
 
 use crate::base::clock::Clock;
 use crate::base::mailbox::Mailbox;

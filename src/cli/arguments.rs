@@ -9,13 +9,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use znodefs::client::{ConnectString, Error};
-use znodefs::program::mounted;
-use znodefs::{Acl, path};
+use znodefs_client::{ConnectString, Error};
+use znodefs_common::program::mounted;
+use znodefs_wire::{Acl, path};
 
 use super::failure::Failure;
 
-pub use znodefs::duration::parse_argument as parse_duration;
+pub use znodefs_file_view::duration::parse_argument as parse_duration;
 
 /// Parses a znode path. Ignores redundant slashes, as in file paths.
 pub fn parse_path(text: &str) -> Result<String, String> {
@@ -24,7 +24,7 @@ pub fn parse_path(text: &str) -> Result<String, String> {
         && !path.starts_with('/')
         && let Some(znode) = mounted::znode_of_relative(&path)
     {
-        let znode = znodefs::escape::whole(&znode);
+        let znode = znodefs_client::escape::whole(&znode);
         return Err(format!(
             "must start with / and name a znode, not a file on a mount (did you mean '{znode}'?)"
         ));

@@ -6,9 +6,9 @@ use std::time::Duration;
 use clap::parser::ValueSource;
 use clap::{Command, FromArgMatches};
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
-use znodefs::client::{Client, Operations};
-use znodefs::path;
-use znodefs::program::packaging;
+use znodefs_client::{Client, Operations};
+use znodefs_common::program::packaging;
+use znodefs_wire::path;
 
 use super::GlobalOptions;
 use super::connector::{self, Given};

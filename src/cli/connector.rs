@@ -8,10 +8,10 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Error, Sink};
-use znodefs::connection::{ClientConfig, ConnectionArguments, IdentityFiles, SettingError};
-use znodefs::path;
-use znodefs::tls::ClientTls;
+use znodefs_client::tls::ClientTls;
+use znodefs_client::{Client, ClientOptions, ConnectString, Delivery, Error, Sink};
+use znodefs_common::connection::{ClientConfig, ConnectionArguments, IdentityFiles, SettingError};
+use znodefs_wire::path;
 
 use super::failure::{Failure, IDENTITY};
 

@@ -17,9 +17,8 @@ use nix::sys::statvfs::statvfs;
 use nix::unistd::Pid;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
-use znodefs::client::answer;
-use znodefs::client::{Client, ClientOptions};
-use znodefs::program::mount_table::is_of_dead_mount;
+use znodefs_client::{Client, ClientOptions, answer};
+use znodefs_common::program::mount_table::is_of_dead_mount;
 
 use super::connector::{close, four_letter_word};
 use super::failure::{Failure, print_message};
@@ -152,7 +151,7 @@ impl Demo {
         let program = self.programs.join(program);
         let mut command = Command::new(&program);
         command.args(arguments).current_dir(self.directory.path());
-        command.env_remove(znodefs::connection::CONFIG_VARIABLE);
+        command.env_remove(znodefs_common::connection::CONFIG_VARIABLE);
         let child = spawn_tied(command, &self.log(name)).map_err(|error| {
             Failure::failed(format!("cannot start {}: {error}", program.display()))
         })?;

@@ -13,10 +13,10 @@ mod warnings;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use znodefs::Zxid;
-use znodefs::client::{answer, format_address};
-use znodefs::tls::ClientTls;
-use znodefs::wire::membership::ServerId;
+use znodefs_client::tls::ClientTls;
+use znodefs_client::{answer, format_address};
+use znodefs_wire::Zxid;
+use znodefs_wire::membership::ServerId;
 
 use super::connector::{Connector, four_letter_word};
 
@@ -247,7 +247,7 @@ fn not_serving(answer: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use znodefs::Epoch;
+    use znodefs_wire::Epoch;
 
     use super::*;
 

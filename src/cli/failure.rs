@@ -4,11 +4,11 @@
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
-use znodefs::client::{Error, FailureKind};
-use znodefs::connection::{REFUSAL_CAUSES, SettingError};
-use znodefs::subtree::has_role;
-use znodefs::tls::ClientTls;
-use znodefs::{ErrorCode, OpCode};
+use znodefs_client::tls::ClientTls;
+use znodefs_client::{Error, FailureKind};
+use znodefs_common::connection::{REFUSAL_CAUSES, SettingError};
+use znodefs_common::subtree::has_role;
+use znodefs_wire::{ErrorCode, OpCode};
 
 use super::output::{printable, shell_word};
 
@@ -139,13 +139,14 @@ impl Failure {
 pub fn print_message(message: &str) {
     // Goes through the log, which does not block: a stalled reader must not delay the renewal of a
     // lock.
-    znodefs::program::log::message(format_args!("znode: {}", printable(message)));
+    znodefs_common::program::log::message(format_args!("znode: {}", printable(message)));
 }
 
 /// Returns how to fix a missing znode. A path on a mount gets another hint.
 pub fn no_node_hint(path: &str, code: ErrorCode) -> Option<String> {
-    (code == ErrorCode::NoNode && znodefs::program::mounted::hints(&[path.into()]).is_empty())
-        .then(|| format!("use 'znode create {}' to create it", shell_word(path)))
+    (code == ErrorCode::NoNode
+        && znodefs_common::program::mounted::hints(&[path.into()]).is_empty())
+    .then(|| format!("use 'znode create {}' to create it", shell_word(path)))
 }
 
 /// Names the limit behind `QuotaExceeded`, if the request shows that it is not a quota.

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
-use znodefs::program::help;
+use znodefs_common::program::help;
 
 const GROUPS: [(&str, &[&str]); 7] = [
     ("znodes", &["get", "set", "ls", "tree", "create", "rm", "stat", "acl"]),

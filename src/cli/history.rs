@@ -7,11 +7,11 @@ mod replicas;
 
 use std::collections::{HashMap, HashSet};
 
-use znodefs::client::Client;
-use znodefs::history::{
+use znodefs_client::Client;
+use znodefs_common::history::{
     Change, Edge, End, Extent, Login, Moment, PastZnode, Point, Query, Record, Refusal, Selection,
 };
-use znodefs::{SessionId, Zxid};
+use znodefs_wire::{SessionId, Zxid};
 
 use super::connector::{self, Connector};
 use super::failure::Failure;

@@ -11,10 +11,10 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout};
 use serde::{Serialize, Serializer};
 use serde_json::Value;
-use znodefs::Stat;
-use znodefs::escape::{self, Escaper};
-use znodefs::program::terminal;
-use znodefs::timestamp::format_time;
+use znodefs_client::escape::{self, Escaper};
+use znodefs_common::program::terminal;
+use znodefs_common::timestamp::format_time;
+use znodefs_wire::Stat;
 
 /// Quotes a path for a shell if necessary.
 pub fn shell_word(path: &str) -> String {

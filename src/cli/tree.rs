@@ -25,11 +25,11 @@ pub mod sizes;
 pub mod text;
 pub mod undo;
 
-use znodefs::ErrorCode;
 #[cfg(feature = "web")]
-pub use znodefs::recipe::subtree::is_marker;
-pub use znodefs::recipe::subtree::remove;
-pub use znodefs::subtree::{ancestry, if_exists, is_reserved, pipeline, read, walk};
+pub use znodefs_client::recipe::subtree::is_marker;
+pub use znodefs_client::recipe::subtree::remove;
+pub use znodefs_common::subtree::{ancestry, if_exists, is_reserved, pipeline, read, walk};
+use znodefs_wire::ErrorCode;
 
 use super::failure::{Failure, no_node_hint, print_message};
 use walk::{TreeWalk, Visit};

@@ -23,7 +23,7 @@ struct Round {
 
 pub fn run() -> Result<()> {
     let count = std::env::args().nth(2).map_or(Ok(10_000), |count| count.parse())?;
-    znodefs::program::descriptors::raise_limit();
+    znodefs_common::program::descriptors::raise_limit();
     let production = Production::start_with(&format!("{SETTINGS}4lw.commands.whitelist=mntr\n"));
     let (host, admin) = (production.host("web1"), production.host("admin").shell());
     let identity = ClientTls::load(ClientFiles {

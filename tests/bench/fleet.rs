@@ -72,7 +72,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options> {
 
 pub fn run() -> Result<()> {
     let options = parse(std::env::args().skip(2))?;
-    znodefs::program::descriptors::raise_limit();
+    znodefs_common::program::descriptors::raise_limit();
     let waiters = &options.waiters;
     let sizes = |kind: Kind| match &options.mounts {
         Some(numbers) => numbers.clone(),

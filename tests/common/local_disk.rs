@@ -136,7 +136,10 @@ impl Entry {
     /// Interprets a znode.
     pub fn of(data: Option<&[u8]>, acl: &[Acl]) -> Entry {
         let new = Entry::new(data.map(|data| String::from_utf8_lossy(data).into_owned()));
-        Entry { mode: znodefs::metadata::mode(acl).map_or(new.mode, |mode| mode & 0o777), ..new }
+        Entry {
+            mode: znodefs_file_view::metadata::mode(acl).map_or(new.mode, |mode| mode & 0o777),
+            ..new
+        }
     }
 }
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use znodefs::timestamp::format_time;
 use znodefs::wire::Request;
+use znodefs_common::timestamp::format_time;
 use znodefs_tests::{Production, Ran, WireClient, wait_until};
 
 const SOON: Duration = Duration::from_secs(120);

@@ -88,11 +88,10 @@ fn a_program_has_the_same_features_however_it_is_built() {
     ] {
         let builds_znode = selection.split(' ').any(|word| word == "znodefs");
         let built = crates(selection);
-        assert_eq!(built.contains_key("ratatui"), builds_znode, "{selection}");
-        for (name, mut features) in built {
-            if name == "znodefs" && !builds_znode {
-                features.extend(["top", "web"].map(String::from));
-            }
+        for of_the_command in ["znodefs", "ratatui"] {
+            assert_eq!(built.contains_key(of_the_command), builds_znode, "{selection}");
+        }
+        for (name, features) in built {
             if name.starts_with("znodefs") || name == "rustls" {
                 assert_eq!(features, workspace[&name], "{name} in {selection}");
             }

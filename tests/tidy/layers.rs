@@ -4,8 +4,6 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use znodefs_tests::binaries::source_directory;
-
 use super::{assert_none, read, sources};
 
 /// Returns the source files below `folder` with their code, without comments and unit tests.
@@ -79,9 +77,9 @@ const LAYERED: [(&str, &str, &str); 9] = [
     ("mount/src/ops", "mount/src/ops.rs", "crate::ops::"),
     ("mount/src/process", "mount/src/process.rs", "crate::process::"),
     ("server/src", "server/src/lib.rs", "crate::"),
-    ("src", "src/lib.rs", "crate::"),
     ("src/cli", "src/cli.rs", "crate::cli::"),
     ("src/client", "src/client/lib.rs", "crate::"),
+    ("src/common", "src/common/lib.rs", "crate::"),
 ];
 
 #[test]
@@ -94,9 +92,7 @@ fn imports_run_one_way() {
         for (path, code) in code_below(folder) {
             let relative = path.strip_prefix(folder).unwrap();
             let module = leading_name(relative.to_str().unwrap());
-            // Cargo checks the imports of another crate.
-            let is_crate = source_directory().join(folder).join(module).join("Cargo.toml").exists();
-            if is_crate || ["lib", "main", "bin", "examples"].contains(&module) {
+            if ["lib", "main", "bin", "examples"].contains(&module) {
                 continue;
             }
             let Some(own) = rows.get(module) else {

@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use znodefs::client::Operations;
-use znodefs::path;
+use znodefs_client::Operations;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::cache::listing::{EntryKind, Item};
 use znodefs_mount_core::kernel::{NO_THREAD, ThreadId};
@@ -18,6 +17,7 @@ use znodefs_mount_core::prefetch::plan::{self, Need, is_worth_listing};
 use znodefs_mount_core::prefetch::trails::Trails;
 use znodefs_mount_core::prefetch::walk::{WalkId, Walks};
 use znodefs_mount_core::znode::{Shape, Znode};
+use znodefs_wire::path;
 
 use super::reader::Reader;
 use crate::failure::Result;

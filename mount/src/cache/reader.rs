@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use znodefs::client::Operations;
-use znodefs::{Stat, path};
+use znodefs_client::Operations;
 use znodefs_mount_core::cache::inode_table::Replacement;
 use znodefs_mount_core::cache::replies::Reading;
 use znodefs_mount_core::limit::Limit;
 use znodefs_mount_core::stale::last_known::Read;
 use znodefs_mount_core::view::absence::Proof;
 use znodefs_mount_core::znode::Znode;
+use znodefs_wire::{Stat, path};
 
 use super::{Cache, ListingGuard};
 use crate::failure::Result;

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use nix::errno::Errno;
 use nix::unistd::{Pid, getpgid};
 use procfs_core::process::{Stat, StatFlags};
-use znodefs::program::helper::JOB_KEEPER;
+use znodefs_common::program::helper::JOB_KEEPER;
 use znodefs_mount_core::kernel::{InodeNo, RawPid, ThreadId};
 use znodefs_mount_core::process::{Job, TICK};
 
@@ -46,7 +46,7 @@ pub(super) fn local_locks(thread: ThreadId) -> HashSet<InodeNo> {
 
 pub(crate) fn job_of(script: ThreadId) -> Option<Job> {
     let script = stat_of(script)?;
-    let ticks = znodefs::recipe::boot_time().as_millis() / TICK.as_millis();
+    let ticks = znodefs_client::recipe::boot_time().as_millis() / TICK.as_millis();
     let load = std::fs::read_to_string("/proc/loadavg").ok()?;
     let last_pid = load.split_whitespace().last()?.parse().ok()?;
     let parent = (!leads_its_group(&script)).then_some(script.ppid);

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use znodefs::program::mount_table::{MountEntry, parse_containing};
+use znodefs_common::program::mount_table::{MountEntry, parse_containing};
 use znodefs_mount_core::kernel::{RawPid, ThreadId};
 
 /// The autofs mount at or above a mountpoint.

@@ -15,10 +15,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
-use znodefs::SessionId;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo};
 use znodefs_mount_core::limit::Limit;
 use znodefs_mount_core::locks::table::LockKey;
+use znodefs_wire::SessionId;
 
 use super::{FileHandle, OpenFiles};
 use crate::caller::Caller;

@@ -19,8 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use fuser::Errno;
 use tokio::sync::{RwLock, RwLockReadGuard};
-use znodefs::client::{Error, Operations};
-use znodefs::{ErrorCode, Stat};
+use znodefs_client::{Error, Operations};
 use znodefs_mount_core::cache::{Inode, Moment};
 use znodefs_mount_core::files::changes::Changes;
 use znodefs_mount_core::files::incomplete::IncompleteFiles;
@@ -36,6 +35,7 @@ use znodefs_mount_core::metadata::permission::ProvedIdentities;
 use znodefs_mount_core::view::aliases::Relayed;
 use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::Content;
+use znodefs_wire::{ErrorCode, Stat};
 
 use super::close_queue::CloseQueue;
 use super::file_handle::Fences;

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Weak};
 
 use fuser::Errno;
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::files::policy::Trigger;
 use znodefs_mount_core::kernel::{NO_THREAD, ThreadId};
 use znodefs_mount_core::locks::registry::{By, Fence, Lock, LockId};

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use fuser::Errno;
 use serde::{Deserialize, Serialize};
-use znodefs::SessionId;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::files::open_file::OpenFile;
 use znodefs_mount_core::kernel::{InodeNo, RawPid, ThreadId};
 use znodefs_mount_core::locks::registry::Fence;
 use znodefs_mount_core::metadata::Times;
 use znodefs_mount_core::process::Opening;
+use znodefs_wire::SessionId;
 
 use super::growth::FileGrowth;
 use super::handles::Handles;

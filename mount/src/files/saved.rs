@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Deserialize, Serialize};
-use znodefs::Zxid;
 use znodefs_mount_core::files::incomplete::Gap;
 use znodefs_mount_core::files::losses::Losses;
 use znodefs_mount_core::locks::registry::Fence;
+use znodefs_wire::Zxid;
 
 use super::FileHandle;
 use super::close_queue::SavedClose;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::Errno;
-use znodefs::client::{Error, Operations};
+use znodefs_client::{Error, Operations};
 use znodefs_mount_core::files::open_file::stream::Due;
 use znodefs_mount_core::files::policy::{ErrorRecipient, Trigger};
 use znodefs_mount_core::kernel::{InodeNo, NO_THREAD};

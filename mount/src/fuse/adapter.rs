@@ -17,8 +17,8 @@ use fuser::{
     ReplyWrite, ReplyXattr, Request, RequestId, SecurityContext, SetAttr, WriteFlags, XattrFlags,
 };
 use tokio::runtime::Handle;
-use znodefs::mount_request::Question;
-use znodefs::recipe::LockMode;
+use znodefs_client::recipe::LockMode;
+use znodefs_common::mount_request::Question;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_PROCESS, RawPid, ThreadId};
 use znodefs_mount_core::locks::table::{LockKey, Range};
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::FileAttr;
-use znodefs::mount_request::Question;
-use znodefs::subtree::quota::Amounts;
+use znodefs_common::mount_request::Question;
+use znodefs_common::subtree::quota::Amounts;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo, RequestId};
 use znodefs_mount_core::locks::table::{LockKey, Range};
 use znodefs_mount_core::znode::Shape;

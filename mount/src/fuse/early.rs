@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::Errno;
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::cache::ROOT;
 use znodefs_mount_core::view::calls::Outcome;
 

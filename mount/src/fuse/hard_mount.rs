@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use fuser::Errno;
 use tokio::sync::Notify;
-use znodefs::client::Operations;
-use znodefs::mount_request::CHECK_OFFSET;
+use znodefs_client::Operations;
+use znodefs_common::mount_request::CHECK_OFFSET;
 use znodefs_mount_core::cache::ROOT;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_THREAD};
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use fuser::{INodeNo, Notifier};
 use tokio::task::spawn_blocking;
-use znodefs::program::memory;
+use znodefs_common::program::memory;
 use znodefs_mount_core::kernel::{Forget, InodeNo, ReplayCommand};
 
 use crate::inotify::supervisor::ReplayHelper;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::FileAttr;
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::cache::page_cache::{Lease, Pages};
 use znodefs_mount_core::files::open_file::{OpenMode, slice};
 use znodefs_mount_core::kernel::{Forget, HandleNo, InodeNo, NO_THREAD};

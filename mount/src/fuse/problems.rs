@@ -4,13 +4,12 @@
 use std::collections::HashSet;
 use std::time::{Duration, UNIX_EPOCH};
 
-use znodefs::client::{Client, ConnectionFailure, FailureKind, SessionState};
-use znodefs::connection::REFUSAL_CAUSES;
-use znodefs::escape;
-use znodefs::mount_report::SHORT_LIFETIME;
-use znodefs::timestamp::format_time;
-use znodefs::tls::{certificate, role_of};
-use znodefs::wire::role::Role;
+use znodefs_client::tls::{certificate, role_of};
+use znodefs_client::{Client, ConnectionFailure, FailureKind, SessionState, escape};
+use znodefs_common::connection::REFUSAL_CAUSES;
+use znodefs_common::mount_report::SHORT_LIFETIME;
+use znodefs_common::timestamp::format_time;
+use znodefs_wire::role::Role;
 
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use fuser::{Errno, FileAttr};
-use znodefs::file_view::FileKind;
+use znodefs_file_view::FileKind;
 use znodefs_mount_core::cache::Dentry;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo};
 use znodefs_mount_core::replay::intents::Busy;

@@ -9,7 +9,7 @@ use fuser::{
     ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyOpen, ReplyStatfs,
     ReplyWrite, ReplyXattr,
 };
-use znodefs::recipe::LockMode;
+use znodefs_client::recipe::LockMode;
 use znodefs_mount_core::kernel::RequestId;
 use znodefs_mount_core::locks::table::Range;
 use znodefs_mount_core::naming::NAME_LENGTH_MAX;

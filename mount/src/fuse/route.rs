@@ -9,7 +9,7 @@ use std::time::Duration;
 use fuser::Errno;
 use futures_util::future::join;
 use tokio::sync::futures::Notified;
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::cache::ROOT;
 use znodefs_mount_core::files::open_file::OpenMode;
 use znodefs_mount_core::kernel::{Forget, HandleNo, InodeNo, NO_THREAD, RequestId};

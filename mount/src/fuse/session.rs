@@ -6,13 +6,12 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use znodefs::client::{Client, Delivery, Error, FilterNews, Reply, SessionState};
-use znodefs::recipe::EventHub;
-use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
-use znodefs::wire::{MultiResult, Request, Response};
-use znodefs::{SessionId, Zxid};
+use znodefs_client::recipe::EventHub;
+use znodefs_client::{Client, Delivery, Error, FilterNews, Reply, SessionState};
 use znodefs_mount_core::events::echo::EchoFilter;
 use znodefs_mount_core::view::ViewInput;
+use znodefs_wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
+use znodefs_wire::{MultiResult, Request, Response, SessionId, Zxid};
 
 use crate::kernel::Waiting;
 use crate::kernel::mutex::Mutex;

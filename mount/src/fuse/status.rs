@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileType};
-use znodefs::client::{SessionState, format_address};
+use znodefs_client::{SessionState, format_address};
 use znodefs_mount_core::cache::ROOT;
 use znodefs_mount_core::files::open_file::{OpenMode, slice};
 use znodefs_mount_core::kernel::{HandleNo, InodeNo};

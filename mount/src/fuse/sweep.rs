@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::task::yield_now;
-use znodefs::client::Operations;
-use znodefs::wire::filter::FOLLOWED_MAX;
+use znodefs_client::Operations;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::limit::Limit;
+use znodefs_wire::filter::FOLLOWED_MAX;
 
 use crate::inotify::replayer::DentryUse;
 use crate::ops::{Filesystem, lookup};

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use fuser::Errno;
 use futures_util::future::OptionFuture;
-use znodefs::ErrorCode::{NoAuth, NoNode};
-use znodefs::client::Operations;
-use znodefs::{Stat, Zxid, path};
+use znodefs_client::Operations;
 use znodefs_mount_core::events::announced::{AnnouncedKind, Child, KINDS_MAX};
 use znodefs_mount_core::limit::Limit;
 use znodefs_mount_core::view::comparison::DirectoryQuestions;
 use znodefs_mount_core::view::replays::ReplayProgress;
+use znodefs_wire::ErrorCode::{NoAuth, NoNode};
+use znodefs_wire::{Stat, Zxid, path};
 
 use super::replayer::Replayer;
 use crate::failure::{Result, Unless, require};

@@ -14,7 +14,7 @@ use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 use nix::sys::statfs::fstatfs;
 use rustix::fs::{AtFlags, StatxFlags, statx};
-use znodefs::program::mount_table::MountEntry;
+use znodefs_common::program::mount_table::MountEntry;
 
 use crate::caller::mounts::{foreign_mounts_of, mounts_of};
 use crate::kernel::Timer;

@@ -29,7 +29,7 @@ use crate::kernel::system::{Role, receive, send};
 use pool::Pool;
 
 pub(super) const ROLE: Role =
-    Role(znodefs::program::helper::Helper { title: "znode-replay", name: c"znode-replay" });
+    Role(znodefs_common::program::helper::Helper { title: "znode-replay", name: c"znode-replay" });
 
 /// A message to the helper, which is sent with an [`OrderNo`]. The helper replies with that number
 /// and an errno, 0 for success.

@@ -9,8 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{OwnedRwLockWriteGuard, OwnedSemaphorePermit, RwLock, Semaphore};
-use znodefs::ErrorCode;
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::events::remote_changes::{PendingChange, Replay, ReplayBatch};
 use znodefs_mount_core::kernel::{InodeNo, ReplayAction, ReplayCommand};
 use znodefs_mount_core::limit::Limit;
@@ -21,6 +20,7 @@ use znodefs_mount_core::replay::plan;
 use znodefs_mount_core::view::replays::ReplayProgress;
 use znodefs_mount_core::view::tasks::{Task, TaskCapacity};
 use znodefs_mount_core::znode::{Shape, Znode};
+use znodefs_wire::ErrorCode;
 
 use super::WORKERS;
 use crate::cache::Cache;

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use rustix::process::PidfdFlags;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use znodefs::program::helper::Helper;
+use znodefs_common::program::helper::Helper;
 use znodefs_mount_core::kernel::ThreadId;
 
 use super::{Timer, Waiting};

@@ -2,7 +2,7 @@
 //! session expires, they disappear although the host is healthy, and nothing creates them again. So
 //! the log and `@status/problems` name them.
 
-use znodefs::escape;
+use znodefs_client::escape;
 use znodefs_mount_core::locks::ephemerals::{Ephemeral, Ephemerals};
 
 use super::Locks;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use fuser::Errno;
-use znodefs::ErrorCode;
-use znodefs::client::{Error, Operations};
+use znodefs_client::{Error, Operations};
 use znodefs_mount_core::kernel::{InodeNo, ThreadId};
 use znodefs_mount_core::locks::holder::LockedFile;
 use znodefs_mount_core::locks::registry::{By, Fence, Lock, LockId, LockKind, Registry, ids};
+use znodefs_wire::ErrorCode;
 
 use super::related::Extent;
 use super::{Locks, Openings, holder};

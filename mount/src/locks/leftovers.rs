@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use znodefs::client::Operations;
-use znodefs::{Stat, Zxid, escape};
+use znodefs_client::{Operations, escape};
 use znodefs_mount_core::locks::registry::Lock;
 use znodefs_mount_core::znode::OwnZnode;
+use znodefs_wire::{Stat, Zxid};
 
 use super::Locks;
 use crate::failure::Result;

@@ -13,13 +13,13 @@ use fuser::Errno;
 use lru::LruCache;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
-use znodefs::ErrorCode;
-use znodefs::client::{Error, Operations};
-use znodefs::recipe::lock::{Entering, FirstListing, QueuePosition, leave};
-use znodefs::recipe::{LockMode, LockQueue, LockTicket, place};
+use znodefs_client::recipe::lock::{Entering, FirstListing, QueuePosition, leave};
+use znodefs_client::recipe::{LockMode, LockQueue, LockTicket, place};
+use znodefs_client::{Error, Operations};
 use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_PROCESS, RawPid, RequestId, ThreadId};
 use znodefs_mount_core::locks::registry::{Lock, Registry};
 use znodefs_mount_core::locks::table::{LockKey, LockPlan, LockTable, Range, Unlocked};
+use znodefs_wire::ErrorCode;
 
 use crate::caller::processes::{Processes, inspect_thread};
 use crate::caller::signals::interrupted;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use znodefs::escape;
+use znodefs_client::escape;
 use znodefs_mount_core::kernel::{RawPid, ThreadId};
 use znodefs_mount_core::locks::holder::Holder;
 use znodefs_mount_core::locks::registry::{Fence, Lock, LockId, LockKind};

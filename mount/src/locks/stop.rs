@@ -1,10 +1,10 @@
 //! When the mount shuts down, waits for the jobs of `znode fs flock` to end before their locks are
-//! released. [`znodefs::program::handover`] describes the protocol.
+//! released. [`znodefs_common::program::handover`] describes the protocol.
 
 use fuser::Errno;
-use znodefs::client::Operations;
-use znodefs::mount_request::CHECK_OFFSET;
-use znodefs::program::handover::HANDOVER_DELAY;
+use znodefs_client::Operations;
+use znodefs_common::mount_request::CHECK_OFFSET;
+use znodefs_common::program::handover::HANDOVER_DELAY;
 use znodefs_mount_core::locks::registry::LockId;
 
 use super::Locks;

@@ -24,11 +24,11 @@
 
 use std::sync::{Arc, Weak};
 
-use znodefs::client::Operations;
-use znodefs::recipe::lock_directory::HOLDER;
-use znodefs::{SessionId, Stat, Zxid, path};
+use znodefs_client::Operations;
+use znodefs_client::recipe::lock_directory::HOLDER;
 use znodefs_mount_core::naming::suffix::Suffix;
 use znodefs_mount_core::znode::OwnZnode;
+use znodefs_wire::{SessionId, Stat, Zxid, path};
 
 use super::Locks;
 use super::leftovers::Cause;

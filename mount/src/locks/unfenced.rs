@@ -7,12 +7,12 @@
 
 use std::sync::Arc;
 
-use znodefs::client::Operations;
-use znodefs::{ErrorCode, SessionId};
+use znodefs_client::Operations;
 use znodefs_mount_core::kernel::ThreadId;
 use znodefs_mount_core::locks::holder::Holder;
 use znodefs_mount_core::locks::registry::{Fence, Lock, Registry};
 use znodefs_mount_core::process::ProcessId;
+use znodefs_wire::{ErrorCode, SessionId};
 
 use super::Locks;
 use crate::caller::processes::inspect;

@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use fuser::{Errno, FileAttr, FileType, INodeNo};
-use znodefs::wire::role::{Role, rule};
-use znodefs::{Acl, Permissions};
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::files::open_file::OpenMode;
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::metadata::permission::ProvedIdentities;
 use znodefs_mount_core::metadata::{CONFINED, Metadata};
 use znodefs_mount_core::znode::{Shape, Znode};
+use znodefs_wire::role::{Role, rule};
+use znodefs_wire::{Acl, Permissions};
 
 use crate::caller::processes::{Processes, inspect_thread};
 use crate::caller::{Caller, Capability};
@@ -206,7 +206,10 @@ impl Access {
     pub(super) fn shown(&self, shape: Shape, metadata: &Metadata, acl: &[Acl]) -> Ownership {
         let mut shown = self.ownership_with(metadata, acl, shape.is_directory());
         let has_own_mode = metadata.mode.is_some_and(|mode| mode & libc::S_IFMT == libc::S_IFREG);
-        if shape == Shape::Data && !has_own_mode && znodefs::metadata::is_for_some_hosts(acl) {
+        if shape == Shape::Data
+            && !has_own_mode
+            && znodefs_file_view::metadata::is_for_some_hosts(acl)
+        {
             shown.permissions &= 0o700;
         }
         shown
@@ -247,7 +250,7 @@ impl Access {
         let is_link = mode & libc::S_IFMT == libc::S_IFLNK;
         let shown = (mode & 0o7777) as u16 & !self.umask;
         // Such a file would be closed to other users without any metadata.
-        let needs_mode = !is_directory && znodefs::metadata::is_for_some_hosts(&plain);
+        let needs_mode = !is_directory && znodefs_file_view::metadata::is_for_some_hosts(&plain);
         let default = needs_mode.then_some(libc::S_IFREG | u32::from(0o666 & !self.default_umask));
         let is_default = !is_link && shown == self.permissions(&plain, default, is_directory);
         metadata.mode = (!is_default || needs_mode).then_some(mode);

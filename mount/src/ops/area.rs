@@ -8,14 +8,14 @@ mod renames;
 mod taker;
 
 use fuser::Errno;
-use znodefs::metadata::is_lock_area;
-use znodefs::recipe::lock_directory::may_be_lock_directory;
-use znodefs::{Stat, path};
+use znodefs_client::recipe::lock_directory::may_be_lock_directory;
+use znodefs_file_view::metadata::is_lock_area;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::kernel::{InodeNo, ThreadId};
 use znodefs_mount_core::metadata::Metadata;
 use znodefs_mount_core::naming::HOLDER;
 use znodefs_mount_core::znode::Znode;
+use znodefs_wire::{Stat, path};
 
 use super::Filesystem;
 use crate::caller::Caller;
@@ -109,7 +109,7 @@ async fn refusal(fs: &Filesystem, topic: Topic, lock: (String, Znode), remedy: &
         return Errno::EPERM.into();
     }
     let holder = Box::pin(fs.tree.holder_name(&znode)).await;
-    let holder = znodefs::escape::foreign(holder.as_deref().unwrap_or("a process"));
+    let holder = znodefs_client::escape::foreign(holder.as_deref().unwrap_or("a process"));
     let reason = format!("{holder} holds this lock on another mount ({remedy})");
     Failure::explained(Errno::EPERM, &path, reason)
 }

@@ -5,7 +5,6 @@ mod store;
 use std::sync::Arc;
 
 use fuser::{Errno, FileAttr, FileType, TimeOrNow};
-use znodefs::{Acl, Permissions};
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::files::changes::Changes;
 use znodefs_mount_core::files::open_file::Commit;
@@ -15,6 +14,7 @@ use znodefs_mount_core::metadata::{Metadata, Times, nanoseconds};
 use znodefs_mount_core::view::aliases::Relayed;
 use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::{Content, Shape, Znode};
+use znodefs_wire::{Acl, Permissions};
 
 use super::access::{privacy, want};
 use super::create::current_acl;

@@ -7,11 +7,11 @@ use std::ffi::OsStr;
 use std::time::{Duration, SystemTime};
 
 use fuser::{Errno, FileAttr};
-use znodefs::ErrorCode;
 use znodefs_mount_core::cache::{Inode, Moment, ROOT};
 use znodefs_mount_core::kernel::{Forget, HandleNo, InodeNo};
 use znodefs_mount_core::naming::has_suffix;
 use znodefs_mount_core::view::KernelView;
+use znodefs_wire::ErrorCode;
 
 use super::directories::ListingValidity;
 use super::files::{self, Opened};

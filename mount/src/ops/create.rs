@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::Errno;
-use znodefs::metadata::{HOLDER_ELSEWHERE, as_lock_area, is_lock_area};
-use znodefs::wire::request::CreateRequest;
-use znodefs::{Acl, ErrorCode, SessionId, Stat, path};
+use znodefs_file_view::metadata::{HOLDER_ELSEWHERE, as_lock_area, is_lock_area};
 use znodefs_mount_core::cache::{Dentry, Inode};
 use znodefs_mount_core::files::open_file::{OpenFile, OpenMode};
 use znodefs_mount_core::kernel::{InodeNo, RawPid, ThreadId};
@@ -17,6 +15,8 @@ use znodefs_mount_core::naming::suffix::{Suffix, SuffixError};
 use znodefs_mount_core::naming::{self, FileName, NameError, flags};
 use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::{Content, Shape, Znode};
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::{Acl, ErrorCode, SessionId, Stat, path};
 
 use super::files::{self, Opened};
 use super::lifetimes::{has_other_ttl, suffix_within};

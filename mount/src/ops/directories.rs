@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use fuser::{Errno, FileType};
 use serde::{Deserialize, Serialize};
-use znodefs::{ErrorCode, path};
 use znodefs_mount_core::cache::listing::{DirectoryListing, EntryKind, Item};
 use znodefs_mount_core::cache::replies::Reading;
 use znodefs_mount_core::cache::{Dentry, Inode, Moment};
@@ -15,6 +14,7 @@ use znodefs_mount_core::kernel::{HandleNo, InodeNo};
 use znodefs_mount_core::stale::last_known::Read;
 use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::Shape;
+use znodefs_wire::{ErrorCode, path};
 
 use crate::cache::Cache;
 use crate::cache::prefetch::Prefetcher;

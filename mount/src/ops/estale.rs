@@ -14,13 +14,13 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use fuser::{Errno, FileType};
-use znodefs::ErrorCode::NoNode;
-use znodefs::client::Operations;
-use znodefs::path;
+use znodefs_client::Operations;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_THREAD};
 use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::view::renames::{DentryState, LATE_REQUEST};
 use znodefs_mount_core::znode::Content;
+use znodefs_wire::ErrorCode::NoNode;
+use znodefs_wire::path;
 
 use super::Filesystem;
 use super::cacheable::{self, LookupOutcome, Validity, has_lost_its_name};

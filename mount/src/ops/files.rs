@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::Errno;
-use znodefs::client::{Error, Operations};
-use znodefs::{ErrorCode, Zxid};
+use znodefs_client::{Error, Operations};
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::files::open_file::{
     CommitExtent, OpenFile, OpenMode, ReadStep, TooLarge, Value,
@@ -23,6 +22,7 @@ use znodefs_mount_core::process::Opening;
 use znodefs_mount_core::stale::last_known::Read;
 use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::{Content, Znode};
+use znodefs_wire::{ErrorCode, Zxid};
 
 use super::access::want;
 use super::lifetimes::is_of_other_holder;

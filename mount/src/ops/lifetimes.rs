@@ -5,8 +5,7 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use fuser::Errno;
-use znodefs::Stat;
-use znodefs::recipe::lock_directory::may_be_lock_directory;
+use znodefs_client::recipe::lock_directory::may_be_lock_directory;
 use znodefs_mount_core::cache::{Dentry, Inode};
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::metadata::{Expiry, Metadata};
@@ -14,6 +13,7 @@ use znodefs_mount_core::naming;
 use znodefs_mount_core::naming::suffix::Suffix;
 use znodefs_mount_core::process::Opening;
 use znodefs_mount_core::znode::{Shape, Znode};
+use znodefs_wire::Stat;
 
 use super::lock_znode::given_back;
 use super::names::{fences_at, has_fence, path_of};

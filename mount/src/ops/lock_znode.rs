@@ -9,14 +9,14 @@ use std::time::Duration;
 use fuser::Errno;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
-use znodefs::Stat;
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::kernel::{HandleNo, RawPid, ThreadId};
 use znodefs_mount_core::locks::ephemerals::Ephemeral;
 use znodefs_mount_core::locks::holder::Holder;
 use znodefs_mount_core::locks::registry::{Lock, LockId, LockKind, LockZnode, Registry};
 use znodefs_mount_core::naming::suffix::Suffix;
 use znodefs_mount_core::process::ProcessId;
+use znodefs_wire::Stat;
 
 use super::Filesystem;
 use crate::caller::Caller;

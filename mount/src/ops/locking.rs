@@ -8,7 +8,7 @@ pub(crate) mod requests;
 use std::sync::Arc;
 
 use fuser::Errno;
-use znodefs::recipe::LockMode;
+use znodefs_client::recipe::LockMode;
 use znodefs_mount_core::files::policy::Trigger;
 use znodefs_mount_core::kernel::{HandleNo, NO_PROCESS, RawPid, RequestId, ThreadId};
 use znodefs_mount_core::locks::holder::Holder;

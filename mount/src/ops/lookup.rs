@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileType};
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::cache::{Dentry, Inode};
 use znodefs_mount_core::kernel::{HandleNo, InodeNo};
 use znodefs_mount_core::metadata::{Metadata, natural_time};

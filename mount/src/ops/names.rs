@@ -7,12 +7,12 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 
 use fuser::FileAttr;
-use znodefs::path;
 use znodefs_mount_core::cache::Moment;
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::locks::registry::{Fence, LockId, ids};
 use znodefs_mount_core::locks::table::LockKey;
 use znodefs_mount_core::naming::{self, FileName};
+use znodefs_wire::path;
 
 use super::Filesystem;
 use crate::caller::Caller;

@@ -6,9 +6,8 @@ use std::ffi::OsStr;
 
 use bytes::Bytes;
 use fuser::Errno;
-use znodefs::client::Operations;
-use znodefs::recipe::lock_directory::{is_lock_directory, may_be_lock_directory};
-use znodefs::{ErrorCode, Stat, path};
+use znodefs_client::Operations;
+use znodefs_client::recipe::lock_directory::{is_lock_directory, may_be_lock_directory};
 use znodefs_mount_core::cache::{Dentry, Inode};
 use znodefs_mount_core::files::policy::Trigger;
 use znodefs_mount_core::kernel::{InodeNo, ThreadId};
@@ -17,6 +16,7 @@ use znodefs_mount_core::naming::suffix::Suffix;
 use znodefs_mount_core::naming::{self, FileName};
 use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::Shape;
+use znodefs_wire::{ErrorCode, Stat, path};
 
 use super::lifetimes::{holds, is_of_other_holder};
 use super::lookup::refresh::{NO_INODE, refresh};

@@ -24,12 +24,12 @@ mod suffixed;
 use std::ffi::OsStr;
 
 use fuser::Errno;
-use znodefs::{ErrorCode, Zxid, path};
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::files::policy::Trigger;
 use znodefs_mount_core::kernel::{InodeNo, NO_THREAD};
 use znodefs_mount_core::naming;
 use znodefs_mount_core::view::calls::Outcome;
+use znodefs_wire::{ErrorCode, Zxid, path};
 
 use super::Filesystem;
 use super::lookup::directory_to_change;

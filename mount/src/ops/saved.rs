@@ -3,12 +3,12 @@
 
 use fuser::Errno;
 use serde::{Deserialize, Serialize};
-use znodefs::Zxid;
 use znodefs_mount_core::cache::file_times::ShownTimes;
 use znodefs_mount_core::kernel::{HandleNo, ThreadId};
 use znodefs_mount_core::locks::holder::Holder;
 use znodefs_mount_core::locks::registry::LockKind;
 use znodefs_mount_core::view::saved::SavedView;
+use znodefs_wire::Zxid;
 
 use super::directories::OpenDirectory;
 use super::estale::retries::EstaleRetries;

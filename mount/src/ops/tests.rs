@@ -23,9 +23,9 @@ use std::sync::Arc;
 
 use fuser::{Errno, FileAttr, FileType, TimeOrNow};
 use futures_util::FutureExt;
-use znodefs::client::Error;
-use znodefs::{Acl, CreateMode, OpCode, SessionId};
+use znodefs_client::Error;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo, ThreadId};
+use znodefs_wire::{Acl, CreateMode, OpCode, SessionId};
 
 use crate::fuse::call::{Answer, Call};
 use crate::harness::*;

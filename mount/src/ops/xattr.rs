@@ -5,11 +5,11 @@
 use std::ffi::OsStr;
 
 use fuser::Errno;
-use znodefs::{Acl, Stat};
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::metadata::permission::is_masked;
 use znodefs_mount_core::metadata::{Metadata, XATTRS_LENGTH_MAX};
+use znodefs_wire::{Acl, Stat};
 
 use super::attributes::{set_acl, store};
 use super::lookup::refresh::refresh;

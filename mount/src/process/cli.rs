@@ -10,10 +10,10 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, FromArgMatches, Parser};
-use znodefs::client::ConnectString;
-use znodefs::connection::ClientConfig;
-use znodefs::program::help;
-use znodefs::program::packaging::{self, Manual};
+use znodefs_client::ConnectString;
+use znodefs_common::connection::ClientConfig;
+use znodefs_common::program::help;
+use znodefs_common::program::packaging::{self, Manual};
 
 use options::Accounts;
 pub(crate) use options::{Access, Options};

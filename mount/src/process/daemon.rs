@@ -12,8 +12,8 @@ use nix::fcntl::OFlag;
 use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{ForkResult, Pid, dup2_stderr, dup2_stdin, dup2_stdout, fork, pipe2, setsid};
-use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
-use znodefs::program::output;
+use znodefs_common::program::log::{self, LogEnd, LogOptions, LogTarget};
+use znodefs_common::program::output;
 
 /// The result of [`into_background`].
 pub(crate) enum ForkedProcess {

@@ -26,8 +26,8 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::{Pid, getppid};
-use znodefs::program::log::LogTarget;
-use znodefs::program::service_manager;
+use znodefs_common::program::log::LogTarget;
+use znodefs_common::program::service_manager;
 
 use super::cli::Access;
 use super::daemon::start_logging;
@@ -36,7 +36,7 @@ use crate::caller::mounts::{detach_unless_automounted, mounts_at};
 use crate::kernel::system::{Role, pidfd_open, receive, send};
 
 pub(crate) const ROLE: Role =
-    Role(znodefs::program::helper::Helper { title: "znode-guard", name: c"znode-guard" });
+    Role(znodefs_common::program::helper::Helper { title: "znode-guard", name: c"znode-guard" });
 
 /// The timeout for those replies of the guard that need no access to the mount.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);

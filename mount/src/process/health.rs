@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use znodefs::client::Client;
-use znodefs::program::metrics::Port;
-use znodefs::program::service_manager;
+use znodefs_client::Client;
+use znodefs_common::program::metrics::Port;
+use znodefs_common::program::service_manager;
 
 use super::plan::MountPlan;
 use crate::fuse::Served;

@@ -21,10 +21,10 @@ use nix::unistd::{getegid, geteuid};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use rustix::net::RecvFlags;
-use znodefs::program::descriptors;
+use znodefs_common::program::descriptors;
 
 use super::cli::Access;
-use znodefs::program::mount_table::is_of_dead_mount;
+use znodefs_common::program::mount_table::is_of_dead_mount;
 
 use crate::caller::mounts::mounts_of;
 

@@ -16,7 +16,7 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{AccessFlags, ForkResult, access, fork, geteuid};
-use znodefs::program::mount_table::MountEntry;
+use znodefs_common::program::mount_table::MountEntry;
 
 use super::cli::{Access, Options};
 use crate::caller::mounts::mounts_at;

@@ -24,7 +24,7 @@ pub(super) fn write(path: &Path) -> io::Result<()> {
 
 /// Removes the file, unless a successor has written its own PID.
 pub(super) fn remove(path: &Path) {
-    if znodefs::text_file::read(path).is_ok_and(|written| written == own_line().as_bytes()) {
+    if znodefs_client::text_file::read(path).is_ok_and(|written| written == own_line().as_bytes()) {
         let _ = fs::remove_file(path);
     }
 }

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{AccessFlags, access};
-use znodefs::Credential;
-use znodefs::connection::{IdentityFiles, MOUNT_CERTIFICATE_FILE, SettingError};
-use znodefs::program::log::{self, LogTarget, open_log_file};
-use znodefs::program::mount_table::MountEntry;
-use znodefs::tls::{ClientTls, role_of};
-use znodefs::wire::role::{self, Role};
+use znodefs_client::credential::Credential;
+use znodefs_client::tls::{ClientTls, role_of};
+use znodefs_common::connection::{IdentityFiles, MOUNT_CERTIFICATE_FILE, SettingError};
+use znodefs_common::program::log::{self, LogTarget, open_log_file};
+use znodefs_common::program::mount_table::MountEntry;
+use znodefs_wire::role::{self, Role};
 
 use super::cli::{Access, Invocation, MountSource};
 use crate::caller::process::Proc;
@@ -153,7 +153,7 @@ impl MountPlan {
     }
 
     fn identities(&self) -> Vec<(String, String)> {
-        znodefs::connection::identities(&self.credentials, self.tls.as_ref())
+        znodefs_common::connection::identities(&self.credentials, self.tls.as_ref())
     }
 
     pub(crate) fn has_role(&self) -> bool {

@@ -11,9 +11,9 @@ use anyhow::{Context, Result};
 use futures_util::future::OptionFuture;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
-use znodefs::client::ConnectString;
-use znodefs::program::mount_table::MountEntry;
-use znodefs::program::service_manager;
+use znodefs_client::ConnectString;
+use znodefs_common::program::mount_table::MountEntry;
+use znodefs_common::program::service_manager;
 use znodefs_mount_core::kernel::ThreadId;
 
 use super::channel::Channel;

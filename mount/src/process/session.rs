@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use znodefs::client::{
+use znodefs_client::credential::Credential;
+use znodefs_client::{
     Client, ClientOptions, ConnectString, Delivery, Error, FailureKind, Operations, SessionState,
     SessionTicket, Sink,
 };
-use znodefs::wire::AddWatchMode;
-use znodefs::{Credential, ErrorCode};
+use znodefs_wire::{AddWatchMode, ErrorCode};
 
 use crate::fuse::problems::causes_of_closing;
 use crate::fuse::session::{ClientService, EventStream, RootEvents};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{SigHandler, Signal};
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
-use znodefs::program::is_ignored;
+use znodefs_common::program::is_ignored;
 
 /// The timeout of each shutdown step.
 pub(super) const STOP_STEP_LIMIT: Duration = Duration::from_secs(5);

@@ -24,8 +24,8 @@ mod tests;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use znodefs::Zxid;
-use znodefs::client::{ConnectString, SessionTicket};
+use znodefs_client::{ConnectString, SessionTicket};
+use znodefs_wire::Zxid;
 
 use super::cli::Access;
 use super::plan::MountPlan;

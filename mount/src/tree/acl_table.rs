@@ -14,12 +14,11 @@ pub(crate) mod holder_names;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use znodefs::ErrorCode::{InvalidAcl, NodeExists, NotReadOnly, ThrottledOp};
-use znodefs::wire::Request;
-use znodefs::wire::request::CreateRequest;
-use znodefs::{Acl, CreateMode, Permissions, SessionId};
 use znodefs_mount_core::metadata::Metadata;
 use znodefs_mount_core::naming::MARKER_PREFIX;
+use znodefs_wire::ErrorCode::{InvalidAcl, NodeExists, NotReadOnly, ThrottledOp};
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::{Acl, CreateMode, Permissions, Request, SessionId};
 
 use super::{PendingReply, Tree};
 use crate::kernel::mutex::Mutex;
@@ -61,7 +60,7 @@ impl Pins {
     }
 
     fn warn(&self, acl: &[Acl], reason: &str) {
-        if acl.iter().any(znodefs::metadata::is_entry)
+        if acl.iter().any(znodefs_file_view::metadata::is_entry)
             && !self.has_warned.swap(true, Ordering::Relaxed)
         {
             tracing::warn!(

@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use futures_util::future::join;
 use tokio::sync::oneshot;
-use znodefs::client::Error;
-use znodefs::wire::condition;
-use znodefs::{ErrorCode, SessionId};
+use znodefs_client::Error;
+use znodefs_wire::{ErrorCode, SessionId, condition};
 
 use super::barriers::Barrier;
 use super::context::Context;

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::OnceCell;
-use znodefs::client::Operations;
-use znodefs::wire::Request;
+use znodefs_client::Operations;
+use znodefs_wire::Request;
 
 use super::{CallProgress, Tree};
 use crate::failure::Result;

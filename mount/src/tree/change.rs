@@ -12,14 +12,13 @@ use std::slice::from_ref;
 use bytes::Bytes;
 use fuser::Errno;
 use futures_util::future::join_all;
-use znodefs::ErrorCode::{BadVersion, NoNode, NodeExists, NotEmpty, Unimplemented};
-use znodefs::client::{Error, Operations};
-use znodefs::wire::request::CreateRequest;
-use znodefs::wire::{Request, Response};
-use znodefs::{Acl, CreateMode, SessionId, Stat, Zxid, path};
+use znodefs_client::{Error, Operations};
 use znodefs_mount_core::naming::COUNTER_LENGTH;
 use znodefs_mount_core::rename::{MovedZnode, NewStats, RenameOperation, new_stats};
 use znodefs_mount_core::znode::Content;
+use znodefs_wire::ErrorCode::{BadVersion, NoNode, NodeExists, NotEmpty, Unimplemented};
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::{Acl, CreateMode, Request, Response, SessionId, Stat, Zxid, path};
 
 use super::binding::Assumptions;
 use super::catch_up::has_caught_up;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::oneshot;
-use znodefs::SessionId;
+use znodefs_wire::SessionId;
 
 use super::Condition;
 use super::barriers::Barrier;

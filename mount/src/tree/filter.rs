@@ -1,4 +1,4 @@
-//! Uses the filtered watch of `znoded` ([`znodefs::wire::filter`]), which reports only the changes
+//! Uses the filtered watch of `znoded` ([`znodefs_wire::filter`]), which reports only the changes
 //! in directories that the connection follows. Every request follows the directories that it reads
 //! or writes, unless it is made through [`Tree::unfollowed`] or [`Tree::at_real_root`].
 //!
@@ -6,14 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use znodefs::client::{Operations, Reply};
-use znodefs::wire::filter::{
-    ATTRIBUTES_PATH, Description, RENEWED_PATH, changes_path, renewal_path, request_path,
-};
-use znodefs::wire::{MultiResult, Request, Response, WatcherType};
-use znodefs::{Stat, Zxid, path};
+use znodefs_client::{Operations, Reply};
 use znodefs_mount_core::limit::Limit;
 use znodefs_mount_core::znode::Znode;
+use znodefs_wire::filter::{
+    ATTRIBUTES_PATH, Description, RENEWED_PATH, changes_path, renewal_path, request_path,
+};
+use znodefs_wire::{MultiResult, Request, Response, Stat, WatcherType, Zxid, path};
 
 use super::{NO_WATCH, PendingReply, Tree};
 use crate::failure::Result;

@@ -8,11 +8,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
-use znodefs::client::{Error, Reply, SessionState};
-use znodefs::recipe::EventHub;
-use znodefs::wire::request::CreateRequest;
-use znodefs::wire::{Decoder, Encode, Request, Response, condition};
-use znodefs::{Acl, CreateMode, ErrorCode, OpCode, SessionId, Stat, Zxid};
+use znodefs_client::recipe::EventHub;
+use znodefs_client::{Error, Reply, SessionState};
 use znodefs_core::request_processor::{
     PendingRequest, RequestProcessor, RequestProcessorOptions, SessionOwner,
 };
@@ -20,6 +17,11 @@ use znodefs_core::tree::read_request::{Reader, answer};
 use znodefs_core::tree::{DataTree, put_reply};
 use znodefs_core::txn::{Identity, Txn};
 use znodefs_mount_core::naming::MARKER_PREFIX;
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::{
+    Acl, CreateMode, Decoder, Encode, ErrorCode, OpCode, Request, Response, SessionId, Stat, Zxid,
+    condition,
+};
 
 use super::{PendingReply, Service};
 
@@ -114,7 +116,7 @@ impl TestTree {
 
     /// Keeps the mount from creating markers.
     pub(crate) fn forbid_markers(&self) {
-        let acl = vec![Acl::world(znodefs::Permissions::READ)];
+        let acl = vec![Acl::world(znodefs_wire::Permissions::READ)];
         self.theirs(&Request::SetAcl { path: "/zookeeper", acl, version: -1 });
     }
 

@@ -1,16 +1,17 @@
 //! Creates and deletes lock directories: container znodes that are held through an ephemeral child.
-//! [`znodefs::recipe::lock_directory`] describes and recognizes them.
+//! [`znodefs_client::recipe::lock_directory`] describes and recognizes them.
 
 use std::slice::from_ref;
 
-use znodefs::ErrorCode::{BadVersion, NoAuth, NoNode, NodeExists, NotEmpty};
-use znodefs::client::Operations;
-use znodefs::recipe::lock_directory::{HOLDER, VERSION, is_lock_directory, may_be_lock_directory};
-use znodefs::wire::Request;
-use znodefs::wire::request::CreateRequest;
-use znodefs::{Acl, CreateMode, Stat, Zxid, path};
+use znodefs_client::Operations;
+use znodefs_client::recipe::lock_directory::{
+    HOLDER, VERSION, is_lock_directory, may_be_lock_directory,
+};
 use znodefs_mount_core::metadata::Metadata;
 use znodefs_mount_core::znode::Znode;
+use znodefs_wire::ErrorCode::{BadVersion, NoAuth, NoNode, NodeExists, NotEmpty};
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::{Acl, CreateMode, Request, Stat, Zxid, path};
 
 use super::change::is_unknown_outcome;
 use super::{NO_WATCH, Target, Tree};

@@ -18,14 +18,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use fuser::Errno;
 use serde::{Deserialize, Serialize};
-use znodefs::ErrorCode::{
+use znodefs_client::{Error, Operations, Reply, multi_records};
+use znodefs_mount_core::naming::MARKER_PREFIX;
+use znodefs_wire::ErrorCode::{
     BadVersion, InvalidAcl, NoAuth, NoNode, NodeExists, NotReadOnly, ThrottledOp,
 };
-use znodefs::client::{Error, Operations, Reply, multi_records};
-use znodefs::wire::request::CreateRequest;
-use znodefs::wire::{Request, Response, WatchedEvent};
-use znodefs::{Acl, CreateMode, Permissions, SessionId, Stat, Zxid};
-use znodefs_mount_core::naming::MARKER_PREFIX;
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::{
+    Acl, CreateMode, Permissions, Request, Response, SessionId, Stat, WatchedEvent, Zxid,
+};
 
 use super::binding::Assumptions;
 use super::catch_up::set_caught_up;

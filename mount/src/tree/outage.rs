@@ -8,12 +8,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::Errno;
-use znodefs::SessionId;
-use znodefs::client::{Error, Reply};
-use znodefs::wire::response::MultiResult;
-use znodefs::wire::{Request, Response};
+use znodefs_client::{Error, Reply};
 use znodefs_mount_core::naming::MARKER_PREFIX;
 use znodefs_mount_core::view::outage::Memory;
+use znodefs_wire::response::MultiResult;
+use znodefs_wire::{Request, Response, SessionId};
 
 use super::{CallProgress, PendingReply, Tree};
 use crate::failure::Result;

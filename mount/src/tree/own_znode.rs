@@ -4,12 +4,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::Errno;
-use znodefs::ErrorCode::{BadVersion, NoAuth, NoNode, NotEmpty};
-use znodefs::client::{Error, Operations};
-use znodefs::recipe::lock_directory::may_be_lock_directory;
-use znodefs::wire::Request;
-use znodefs::{Zxid, path};
+use znodefs_client::recipe::lock_directory::may_be_lock_directory;
+use znodefs_client::{Error, Operations};
 use znodefs_mount_core::znode::OwnZnode;
+use znodefs_wire::ErrorCode::{BadVersion, NoAuth, NoNode, NotEmpty};
+use znodefs_wire::{Request, Zxid, path};
 
 use super::{NO_WATCH, Target, Tree};
 use crate::failure::{Failure, Result, Unless};

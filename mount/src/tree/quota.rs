@@ -1,7 +1,7 @@
 //! Reads the quota of the mount's root, for statfs(2).
 
-use znodefs::client::Operations;
-use znodefs::subtree::quota::{Amounts, LIMITS, QUOTAS, USAGE};
+use znodefs_client::Operations;
+use znodefs_common::subtree::quota::{Amounts, LIMITS, QUOTAS, USAGE};
 
 use super::{NO_WATCH, Tree};
 

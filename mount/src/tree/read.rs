@@ -2,11 +2,11 @@
 //! is not requested again, and independent requests are sent together.
 
 use fuser::Errno;
-use znodefs::ErrorCode::{NoAuth, NoNode};
-use znodefs::client::{Error, Operations};
-use znodefs::{Acl, Stat, path};
+use znodefs_client::{Error, Operations};
 use znodefs_mount_core::rename::{LENGTH_MAX, MovedZnode, ZNODES_MAX};
 use znodefs_mount_core::znode::{Content, Znode};
+use znodefs_wire::ErrorCode::{NoAuth, NoNode};
+use znodefs_wire::{Acl, Stat, path};
 
 use super::{NO_WATCH, Target, Tree};
 use crate::failure::{Result, Unless, require};

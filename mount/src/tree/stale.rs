@@ -9,14 +9,13 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
-use znodefs::client::{Delivery, Error, Reply, SessionState};
-use znodefs::recipe::lock_directory::is_lock_directory;
-use znodefs::wire::{Request, Response};
-use znodefs::{ErrorCode, OpCode};
+use znodefs_client::recipe::lock_directory::is_lock_directory;
+use znodefs_client::{Delivery, Error, Reply, SessionState};
 use znodefs_mount_core::limit::Limit;
 use znodefs_mount_core::metadata::permission::ProvedIdentities;
 use znodefs_mount_core::stale::downloads::Downloads;
 use znodefs_mount_core::stale::last_known::{self, LastKnown, Read};
+use znodefs_wire::{ErrorCode, OpCode, Request, Response};
 
 use super::{PendingReply, Service, Tree};
 use crate::kernel::Timer;
@@ -190,7 +189,9 @@ impl Stale {
         }
         let operation = read.request(path).op_code();
         Some(match state.known.answer(read, path)? {
-            Ok(response) => Ok(Reply { zxid: znodefs::Zxid::ZERO, response, length_max: None }),
+            Ok(response) => {
+                Ok(Reply { zxid: znodefs_wire::Zxid::ZERO, response, length_max: None })
+            }
             Err(code) => Err(Error::Service { code, operation, path: path.into() }),
         })
     }

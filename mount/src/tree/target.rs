@@ -8,12 +8,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use znodefs::ErrorCode::{BadVersion, NoAuth, NoNode};
-use znodefs::client::{Error, Operations};
-use znodefs::path::is_within;
-use znodefs::wire::{Request, Response, condition};
-use znodefs::{Acl, ErrorCode, OpCode, Stat, Zxid};
+use znodefs_client::{Error, Operations};
 use znodefs_mount_core::cache::Inode;
+use znodefs_wire::ErrorCode::{self, BadVersion, NoAuth, NoNode};
+use znodefs_wire::path::is_within;
+use znodefs_wire::{Acl, OpCode, Request, Response, Stat, Zxid, condition};
 
 use super::barriers::Barrier;
 use super::{NO_WATCH, Tree};

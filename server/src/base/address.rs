@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::net::lookup_host;
 use tracing::{info, warn};
-pub(crate) use znodefs::program::socket::bind;
-use znodefs::program::socket::has_no_ipv6;
+pub(crate) use znodefs_common::program::socket::bind;
+use znodefs_common::program::socket::has_no_ipv6;
 
 /// The pause between attempts to resolve a host name or to open a port.
 const RETRY_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 1000 });

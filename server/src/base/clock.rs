@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Instant, SystemTime};
 
-use znodefs::Epoch;
+use znodefs_wire::Epoch;
 
 /// A source of time.
 pub trait Clock: Send + Sync + 'static {
@@ -99,7 +99,7 @@ impl Clock for ManualClock {
 
 #[cfg(test)]
 mod tests {
-    use znodefs::Zxid;
+    use znodefs_wire::Zxid;
 
     use super::*;
 

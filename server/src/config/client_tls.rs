@@ -1,7 +1,7 @@
 //! Keys of TLS for clients: `secureClientPort*`, `client.*` and `ssl.*`. Opens no files;
 //! `crate::security::tls` does.
 
-use znodefs::wire::membership::HostPort;
+use znodefs_wire::membership::HostPort;
 
 use super::keys::values::boolean;
 use super::tls::{StoreFile, TlsDraft};

@@ -16,7 +16,7 @@ pub(super) mod values;
 use std::collections::HashMap;
 use std::time::Duration;
 
-use znodefs::properties::{FileLine, Property};
+use znodefs_common::properties::{FileLine, Property};
 
 use draft::ConfigDraft;
 use unsupported::UNSUPPORTED;

@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use tracing::{info, warn};
-use znodefs::wire::membership::HostPort;
+use znodefs_wire::membership::HostPort;
 
 use super::ServerConfig;
 use super::client_tls::PortSecurity;

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-pub(crate) use znodefs::tls::{KeyPassword, StoreFile};
+pub(crate) use znodefs_client::tls::{KeyPassword, StoreFile};
 
 use super::keys::values::boolean;
 use super::tls_protocols::TlsProtocols;

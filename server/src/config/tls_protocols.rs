@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
-use znodefs::tls::provider;
+use znodefs_client::tls::provider;
 
 /// The accepted versions and cipher suites.
 #[derive(Clone, Debug)]

@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tracing::{debug, info};
-use znodefs::{Epoch, Zxid};
 use znodefs_core::session_id::PasswordKey;
 use znodefs_core::zab::{DiskTicket, Ensemble, LogEntry, OnDisk};
+use znodefs_wire::{Epoch, Zxid};
 
 use super::membership;
 use crate::ensemble::storage_backend::{StorageBackend, Workers};

@@ -13,11 +13,11 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use tracing::{debug, info, warn};
-use znodefs::Zxid;
-use znodefs::wire::membership::{HostPort, Member};
 use znodefs_core::Zab;
 use znodefs_core::request_processor::EnsembleView;
 use znodefs_core::zab::{self, DiskTicket, PeerConnectionId, RoleKind};
+use znodefs_wire::Zxid;
+use znodefs_wire::membership::{HostPort, Member};
 
 use super::disk::{DiskProgress, MemberDisk};
 use super::leases::{Effect as LeaseEffect, Event as LeaseEvent, LeaseKeeper, Route};

@@ -24,7 +24,7 @@ mod learner;
 mod tests;
 mod timer;
 
-use znodefs::Epoch;
+use znodefs_wire::Epoch;
 
 use crate::link::message::LeaseMessage;
 use crate::shared::lease::LeaseStart;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tracing::warn;
-use znodefs::Zxid;
 use znodefs_core::zab::{LogEntry, LogRead, PeerConnectionId, ReadId};
+use znodefs_wire::Zxid;
 
 use crate::link::quorum_port::QuorumPort;
 use crate::persistence::files::optional::EPOCH_GAPS;

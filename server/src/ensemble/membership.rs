@@ -12,12 +12,12 @@
 use std::collections::HashMap;
 
 use tracing::{info, warn};
-use znodefs::Zxid;
-use znodefs::client::format_address;
-use znodefs::wire::membership::{Member, is_any_address, parse_members, parse_version};
+use znodefs_client::format_address;
 use znodefs_core::tree::{CONFIG_PATH, DataTree};
 use znodefs_core::txn;
 use znodefs_core::zab::{Ensemble, LogEntry, QuorumVerifier, ServerId};
+use znodefs_wire::Zxid;
+use znodefs_wire::membership::{Member, is_any_address, parse_members, parse_version};
 
 use crate::config::ServerConfig;
 use crate::error::StartError;
@@ -237,7 +237,7 @@ pub(super) fn fill_in_hosts(members: &mut [Member], known: &Member) {
 
 #[cfg(test)]
 mod tests {
-    use znodefs::wire::membership::parse_line;
+    use znodefs_wire::membership::parse_line;
 
     use super::*;
 

@@ -2,8 +2,8 @@
 //! or `import`. Until it has followed a leader, it cannot know whether it replaces a member that
 //! has acknowledged writes. No I/O.
 
-use znodefs::{Epoch, Zxid};
 use znodefs_core::zab::{PeerState, Vote};
+use znodefs_wire::{Epoch, Zxid};
 
 /// What a replica has on its disk.
 #[derive(Clone, Copy, Debug)]

@@ -2,7 +2,7 @@
 //! the last committed transaction on disk. After a restart, read-only mode shows the tree up to
 //! there, and a shorter log is reported as damaged. No I/O; time is an argument.
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use znodefs_core::zab::RoleKind;
 
@@ -117,7 +117,7 @@ impl ReadOnlyMode {
 
 #[cfg(test)]
 mod tests {
-    use znodefs::Epoch;
+    use znodefs_wire::Epoch;
 
     use super::*;
     use znodefs_core::zab::ServerId;

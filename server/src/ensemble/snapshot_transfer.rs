@@ -11,9 +11,9 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tracing::{info, warn};
-use znodefs::Zxid;
 use znodefs_core::tree::{DataTree, RestoreError, SnapshotCursor, TreeRestorer};
 use znodefs_core::zab::{Ensemble, Packet, PeerConnectionId};
+use znodefs_wire::Zxid;
 
 use crate::link::message::Message;
 use crate::link::quorum_port::FrameStream;

@@ -10,15 +10,15 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use tokio::runtime::{Builder, Handle};
 use tracing::{info, warn};
-use znodefs::client::format_address;
-use znodefs::wire::membership::Member;
-use znodefs::{Epoch, Zxid};
+use znodefs_client::format_address;
 use znodefs_core::Zab;
 use znodefs_core::codec;
 use znodefs_core::session_id::PasswordKey;
 use znodefs_core::tree::{CONFIG_PATH, DataTree};
 use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
 use znodefs_core::zab::{Ensemble, QuorumVerifier, Recovered, ZabIdentity, ZabSettings};
+use znodefs_wire::membership::Member;
+use znodefs_wire::{Epoch, Zxid};
 
 use super::core::Core;
 use super::disk::MemberDisk;
@@ -221,7 +221,7 @@ fn set_config_znode(committed: &Ensemble, tree: &mut DataTree) {
     let data = Bytes::from(format!("{members}version=0"));
     let shown = Txn {
         zxid: Zxid::ZERO,
-        session_id: znodefs::SessionId(0),
+        session_id: znodefs_wire::SessionId(0),
         xid: 0,
         origin: TxnOrigin::default(),
         time_ms: 0,

@@ -17,11 +17,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, SetOnce};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use znodefs::program::log::Limiter;
-use znodefs::program::newcomers::{InUse, Newcomers};
-use znodefs::tls::{Revocations, Transport, revocable, role_of};
-use znodefs::wire::role::Role;
-use znodefs::wire::role::revocation::Revocable;
+use znodefs_client::tls::{Revocations, Transport, revocable, role_of};
+use znodefs_common::program::log::Limiter;
+use znodefs_common::program::newcomers::{InUse, Newcomers};
+use znodefs_wire::role::Role;
+use znodefs_wire::role::revocation::Revocable;
 
 use super::LinkOptions;
 use super::handshake::{self, EnsembleId, HandshakeError, Hello, IncomingProtocol, ServerId};

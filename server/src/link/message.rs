@@ -8,10 +8,10 @@ mod tests;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use znodefs::{Epoch, SessionId, Zxid};
 use znodefs_core::codec;
 use znodefs_core::session_id::PasswordKey;
 use znodefs_core::zab::{Notification, Packet};
+use znodefs_wire::{Epoch, SessionId, Zxid};
 
 use crate::persistence::EnsembleId;
 

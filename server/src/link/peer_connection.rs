@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use znodefs::tls::Transport;
+use znodefs_client::tls::Transport;
 
 use super::backlog::Backlog;
 use super::frame::{HEADER_LENGTH, Header};

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
-use znodefs::tls::Transport;
+use znodefs_client::tls::Transport;
 
 use super::endpoint::{Endpoint, Host, Members, split};
 use super::handshake::{self, EnsembleId, Hello, ServerId};

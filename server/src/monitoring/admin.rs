@@ -19,10 +19,10 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tracing::info;
-use znodefs::escape;
-use znodefs::program::http::{self, Body, accept, serve, text, text_response};
-use znodefs::program::metrics;
-use znodefs::program::newcomers::InUse;
+use znodefs_client::escape;
+use znodefs_common::program::http::{self, Body, accept, serve, text, text_response};
+use znodefs_common::program::metrics;
+use znodefs_common::program::newcomers::InUse;
 
 use crate::monitoring::four_letter_word;
 use crate::security::gate::Port;

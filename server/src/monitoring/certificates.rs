@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::{info, warn};
-use znodefs::client::format_address;
-use znodefs::wire::membership::is_any_address;
+use znodefs_client::format_address;
+use znodefs_wire::membership::is_any_address;
 
 use crate::security::tls::QuorumTls;
 use crate::security::tls::clients::ClientPortTls;

@@ -4,7 +4,7 @@
 use std::os::unix::fs::MetadataExt;
 
 use tracing::{error, info};
-use znodefs::{Epoch, Zxid};
+use znodefs_wire::{Epoch, Zxid};
 
 use crate::persistence::disk::file::LOCK_NAME;
 use crate::persistence::disk::if_found;

@@ -6,9 +6,9 @@
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
-use znodefs::OpCode;
-use znodefs::client::answer::{DISK_FULL, NOT_ALLOWED, NOT_SERVING};
-use znodefs::wire::membership::parse_members;
+use znodefs_client::answer::{DISK_FULL, NOT_ALLOWED, NOT_SERVING};
+use znodefs_wire::OpCode;
+use znodefs_wire::membership::parse_members;
 
 use crate::config::words::Word;
 use crate::shared::SharedState;

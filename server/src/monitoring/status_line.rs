@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use znodefs::program::service_manager;
+use znodefs_common::program::service_manager;
 
 use super::four_letter_word::warning_lines;
 use crate::shared::SharedState;

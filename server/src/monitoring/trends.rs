@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use crate::shared::SharedState;
 use crate::shared::status::Trends;

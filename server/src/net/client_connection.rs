@@ -14,12 +14,12 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::MutexGuard;
 use rustls::pki_types::CertificateDer;
-use znodefs::wire::{
-    ConnectRequest, Decoder, Encode, Request, RequestHeader, Response, WireError, take_frame,
-};
-use znodefs::{ErrorCode, OpCode, Stat};
 use znodefs_core::WatchManager;
 use znodefs_core::tree::{DataTree, LISTED_AT_ONCE_MAX};
+use znodefs_wire::{
+    ConnectRequest, Decoder, Encode, ErrorCode, OpCode, Request, RequestHeader, Response, Stat,
+    WireError, take_frame,
+};
 
 use super::login::Login;
 use crate::link::foreign_protocol::Protocol;

@@ -13,8 +13,8 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tracing::{debug, info};
-use znodefs::SessionId;
-use znodefs::tls::Transport;
+use znodefs_client::tls::Transport;
+use znodefs_wire::SessionId;
 
 use super::client_connection::{self, ClientConnection, CloseReason, WaitReason};
 use crate::config::client_tls::PortSecurity;

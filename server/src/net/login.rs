@@ -6,13 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustls::pki_types::CertificateDer;
 use tracing::{info, warn};
-use znodefs::tls::{groups_of, issued_at, key_id, revocable, role_defect, role_of};
-use znodefs::wire::jute::put_buffer;
-use znodefs::wire::role::Role;
-use znodefs::wire::{Decoder, Encode, ReplyHeader, Request, RequestHeader};
-use znodefs::{ErrorCode, OpCode, SessionId, Zxid};
+use znodefs_client::tls::{groups_of, issued_at, key_id, revocable, role_defect, role_of};
 use znodefs_core::authentication::{self, Rejection};
 use znodefs_core::txn::Identity;
+use znodefs_wire::jute::put_buffer;
+use znodefs_wire::role::Role;
+use znodefs_wire::{
+    Decoder, Encode, ErrorCode, OpCode, ReplyHeader, Request, RequestHeader, SessionId, Zxid,
+};
 
 use crate::config::ServerConfig;
 use crate::security::sasl::SaslExchange;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::disk::DiskError;
 use super::disk::file::FileDiskError;

@@ -17,7 +17,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 /// Length of every header in bytes.
 pub(crate) const HEADER_LENGTH: usize = 64;

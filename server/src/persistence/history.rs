@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use tracing::warn;
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::disk::{Disk, DiskError, read_full};
 use super::file_header::{FileHeader, FileKind, HEADER_LENGTH};

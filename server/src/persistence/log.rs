@@ -20,7 +20,7 @@ use std::io;
 use std::sync::Arc;
 
 use tracing::warn;
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::disk::{Disk, DiskError, DiskFile, DiskOperation, remove_if_exists};
 use super::file_header::{EnsembleId, FileHeader, FileKind, HEADER_LENGTH};

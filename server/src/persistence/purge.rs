@@ -5,7 +5,7 @@
 //! history it takes at most half of the space that the replica can spare.
 
 use tracing::{info, warn};
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::disk::{Disk, DiskError};
 use super::history::{RESERVED_FILES, lengths_beside_log, retire};

@@ -24,7 +24,7 @@ pub(super) mod files;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::disk::{Disk, DiskError, DiskFile, read_full};
 use super::file_header::{

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tracing::{error, info, warn};
-use znodefs::{Epoch, Zxid};
+use znodefs_wire::{Epoch, Zxid};
 
 use super::disk::{Disk, DiskError};
 use super::file_header::{EnsembleId, FileHeader, HEADER_LENGTH};

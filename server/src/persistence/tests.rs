@@ -14,7 +14,7 @@ mod thread;
 
 use std::sync::Arc;
 
-use znodefs::{Epoch, Zxid};
+use znodefs_wire::{Epoch, Zxid};
 
 use super::disk::Disk;
 use super::log::{TxnLog, TxnLogOptions};

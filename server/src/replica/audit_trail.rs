@@ -7,10 +7,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use hashbrown::HashMap;
-use znodefs::wire::{Decoder, Request, condition};
-use znodefs::{Acl, CreateMode, ErrorCode, OpCode, SessionId, Zxid};
 use znodefs_core::tree::{Applied, CONFIG_PATH};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
+use znodefs_wire::{
+    Acl, CreateMode, Decoder, ErrorCode, OpCode, Request, SessionId, Zxid, condition,
+};
 
 use crate::shared::audit::{AuditEntry, AuditLog, AuditResult, user};
 use crate::shared::connection::{Connection, ConnectionId};

@@ -6,13 +6,11 @@ use bytes::BufMut;
 use bytes::BytesMut;
 use parking_lot::RwLockWriteGuard;
 use tracing::warn;
-use znodefs::wire::Decoder;
-use znodefs::wire::Request;
-use znodefs::{ErrorCode, OpCode, Zxid};
 use znodefs_core::WatchManager;
 use znodefs_core::tree::{Applied, DataTree, put_reply};
 use znodefs_core::txn::TxnChange;
 use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
+use znodefs_wire::{Decoder, ErrorCode, OpCode, Request, Zxid};
 
 use super::notification::Recipients;
 use super::role_state::ServingRole;

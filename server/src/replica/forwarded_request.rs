@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use hashbrown::HashMap;
 use serde::{Deserialize, Serialize};
-use znodefs::SessionId;
 use znodefs_core::codec::{self, CodecError};
+use znodefs_wire::SessionId;
 
 use crate::shared::connection::Identities;
 

@@ -4,15 +4,14 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use znodefs::wire::watch::put_notification;
-use znodefs::wire::{
-    AddWatchMode, Decoder, Encode, EventType, Request, RequestHeader, WatchSets, WatcherType,
-    filter,
-};
-use znodefs::{ErrorCode, OpCode, SessionId, Zxid};
 use znodefs_core::WatchManager;
 use znodefs_core::tree::read_request::{self, Reader};
 use znodefs_core::tree::{DataTree, Service, WatcherId};
+use znodefs_wire::watch::put_notification;
+use znodefs_wire::{
+    AddWatchMode, Decoder, Encode, ErrorCode, EventType, OpCode, Request, RequestHeader, SessionId,
+    WatchSets, WatcherType, Zxid, filter,
+};
 
 use crate::shared::connection::{Connection, Outbox, PENDING_REPLY_BYTES_LIMIT, Phase, RawRequest};
 use crate::shared::metrics::Limit;

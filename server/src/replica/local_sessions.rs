@@ -9,10 +9,9 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use tracing::debug;
-use znodefs::wire::{CreateMode, Decoder, Request};
-use znodefs::{OpCode, SessionId};
 use znodefs_core::session_tracker::SessionTracker;
 use znodefs_core::tree::DataTree;
+use znodefs_wire::{CreateMode, Decoder, OpCode, Request, SessionId};
 
 use super::submitted::{Origin, Submission, WaitingClient};
 use super::{Effects, Replica};

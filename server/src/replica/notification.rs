@@ -5,13 +5,12 @@ pub(super) mod access;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use znodefs::Permissions;
-use znodefs::wire::watch::put_notification;
-use znodefs::wire::{EventType, filter};
 use znodefs_core::WatchManager;
 use znodefs_core::tree::access::is_allowed;
 use znodefs_core::tree::{Applied, ChangedQueues, DataTree, TreeEvent, WatcherId};
 use znodefs_core::txn::Txn;
+use znodefs_wire::watch::put_notification;
+use znodefs_wire::{EventType, Permissions, filter};
 
 use super::{Effects, Replica, local_request};
 use crate::shared::connection::{Connection, ConnectionId, Outbox};

@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use tracing::info;
-use znodefs::wire::{Decoder, Encode, Request, Response, TreeDigest};
-use znodefs::{ErrorCode, OpCode, Permissions, SessionId};
 use znodefs_core::request_processor::role_may_change;
 use znodefs_core::tree::{CONFIG_PATH, DataTree, DigestScan, access};
 use znodefs_core::txn::{Txn, TxnBody};
 use znodefs_core::zab::{self, ServerId};
+use znodefs_wire::{
+    Decoder, Encode, ErrorCode, OpCode, Permissions, Request, Response, SessionId, TreeDigest,
+};
 
 use super::submitted::{Origin, Submission};
 use super::{Effects, Replica};

@@ -5,9 +5,8 @@
 use std::sync::Arc;
 
 use tracing::{debug, info};
-use znodefs::SessionId;
-use znodefs::wire::ConnectRequest;
 use znodefs_core::session_tracker::SessionTracker;
+use znodefs_wire::{ConnectRequest, SessionId};
 
 use super::role_state::ServingRole;
 use super::{Effects, Replica};
@@ -38,7 +37,8 @@ impl Replica {
             session_id
         } else if self.password_key.verify_local(asked, password) {
             asked
-        } else if self.knows_password(asked, password) || self.last_applied() == znodefs::Zxid::ZERO
+        } else if self.knows_password(asked, password)
+            || self.last_applied() == znodefs_wire::Zxid::ZERO
         {
             // An empty replica lacks the ensemble's key, so any password may be right.
             info!(

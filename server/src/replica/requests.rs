@@ -2,11 +2,11 @@
 
 pub(super) mod expiry;
 
-use znodefs::{ErrorCode, Zxid};
 use znodefs_core::RequestProcessor;
 use znodefs_core::codec;
 use znodefs_core::request_processor::EpochUsedUp;
 use znodefs_core::txn::{Txn, TxnBody};
+use znodefs_wire::{ErrorCode, Zxid};
 
 use super::{Effects, Replica};
 use crate::error::FatalError;

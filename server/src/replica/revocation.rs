@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use tracing::warn;
-use znodefs::wire::role::revocation::Revocable;
-use znodefs::{SessionId, Zxid};
+use znodefs_wire::role::revocation::Revocable;
+use znodefs_wire::{SessionId, Zxid};
 
 use super::role_state::ServingRole;
 use super::{Effects, Replica};

@@ -12,14 +12,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use tracing::{debug, info, warn};
-use znodefs::wire::{ConnectRequest, Decoder, Request, WireError};
-use znodefs::{Epoch, ErrorCode, OpCode, SessionId, Zxid};
 use znodefs_core::request_processor::{EnsembleView, PendingRequest, SessionOwner};
 use znodefs_core::session_id::PasswordKey;
 use znodefs_core::session_tracker::SessionTracker;
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
 use znodefs_core::{codec, zab};
+use znodefs_wire::{
+    ConnectRequest, Decoder, Epoch, ErrorCode, OpCode, Request, SessionId, WireError, Zxid,
+};
 
 use super::forwarded_request::{ForwardedIdentities, ForwardedRequest};
 use super::requests::expiry::Expiry;

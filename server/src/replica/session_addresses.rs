@@ -2,7 +2,7 @@
 //! connections, so the limit on connections does not limit them. No I/O.
 
 use hashbrown::HashMap;
-use znodefs::SessionId;
+use znodefs_wire::SessionId;
 
 use crate::shared::connection::Source;
 

@@ -7,11 +7,10 @@ mod syncs;
 use std::sync::Arc;
 
 use tracing::{debug, info, warn};
-use znodefs::wire::role::ORIGIN_PATH;
-use znodefs::wire::{ConnectRequest, ConnectResponse, Encode};
-use znodefs::{SessionId, Zxid};
 use znodefs_core::session_id::{ImportedSessions, zookeeper_password};
 use znodefs_core::session_tracker::SessionTracker;
+use znodefs_wire::role::ORIGIN_PATH;
+use znodefs_wire::{ConnectRequest, ConnectResponse, Encode, SessionId, Zxid};
 
 use super::role_state::{ConnectAnswer, ServingRole};
 use super::submitted::{NewClient, WaitingClient};

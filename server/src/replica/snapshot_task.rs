@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing::{debug, warn};
-use znodefs::Zxid;
 use znodefs_core::tree::{EpochGaps, SnapshotCursor};
+use znodefs_wire::Zxid;
 
 use crate::base::clock::Clock;
 use crate::config::ServerConfig;

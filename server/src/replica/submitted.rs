@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
-use znodefs::{ErrorCode, SessionId};
 use znodefs_core::zab::SyncToken;
+use znodefs_wire::{ErrorCode, SessionId};
 
 use self::held::HeldRequests;
 use super::sessions::moves::MOVE;
@@ -319,7 +319,7 @@ impl ConnectionQueue {
 
 #[cfg(test)]
 mod tests {
-    use znodefs::OpCode;
+    use znodefs_wire::OpCode;
 
     use super::*;
     use crate::shared::connection::{Connection, RawRequest};

@@ -6,12 +6,14 @@ mod time;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use znodefs::wire::request::{CreateRequest, put_request};
-use znodefs::wire::{ConnectRequest, Decoder, ReplyHeader, Request, take_frame};
-use znodefs::{Acl, CreateMode, Epoch, ErrorCode, OpCode, Zxid};
 use znodefs_core::codec;
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::{TxnBody, TxnOrigin};
+use znodefs_wire::request::{CreateRequest, put_request};
+use znodefs_wire::{
+    Acl, ConnectRequest, CreateMode, Decoder, Epoch, ErrorCode, OpCode, ReplyHeader, Request, Zxid,
+    take_frame,
+};
 
 use super::*;
 use crate::shared::connection::{Phase, RawRequest, UnansweredRequest};

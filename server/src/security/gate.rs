@@ -18,7 +18,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tracing::warn;
-use znodefs::program::log::Limiter;
+use znodefs_common::program::log::Limiter;
 
 use crate::base::resolver::Resolver;
 use crate::config::network::Network;

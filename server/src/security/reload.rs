@@ -124,7 +124,7 @@ fn directories(paths: &[PathBuf]) -> BTreeSet<PathBuf> {
 }
 
 fn contents(paths: &[PathBuf]) -> FileContents {
-    paths.iter().map(|path| znodefs::text_file::read(path).ok()).collect()
+    paths.iter().map(|path| znodefs_client::text_file::read(path).ok()).collect()
 }
 
 async fn reload_on<T: Send + Sync + 'static>(

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
-use znodefs::text_file;
-use znodefs::tls::{Revocations, revocable};
-use znodefs::wire::role::revocation::{Revocable, Revoked, issuer_in};
+use znodefs_client::text_file;
+use znodefs_client::tls::{Revocations, revocable};
+use znodefs_wire::role::revocation::{Revocable, Revoked, issuer_in};
 
 /// The revocations of the tree and of the dataDir. Clones share them.
 #[derive(Clone, Debug, Default)]

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
-use znodefs::credential::read_private;
-use znodefs::wire::digest_md5::{self, DigestMd5Error};
+use znodefs_client::credential::read_private;
+use znodefs_wire::digest_md5::{self, DigestMd5Error};
 
 use crate::config::sasl::{PrincipalForm, SaslConfig};
 use crate::security::reload::{Reloaded, Watched};

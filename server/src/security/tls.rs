@@ -20,11 +20,10 @@ use rustls::{CertificateError, ClientConfig, Error, ServerConfig};
 use crate::config::tls::{QuorumCertificates, QuorumKeys, QuorumTlsConfig};
 use crate::security::reload::{Reloaded, Watched};
 use health::CertificateState;
-pub(crate) use znodefs::tls::TlsError;
-use znodefs::tls::certificate::expiry;
-use znodefs::tls::describe_own as describe_unusable;
-use znodefs::tls::store::credentials;
-use znodefs::tls::{Side, Verifier, certified_key};
+pub(crate) use znodefs_client::tls::TlsError;
+use znodefs_client::tls::certificate::expiry;
+use znodefs_client::tls::store::credentials;
+use znodefs_client::tls::{Side, Verifier, certified_key, describe_own as describe_unusable};
 
 /// TLS between replicas with mutual authentication.
 pub(crate) struct QuorumTls {

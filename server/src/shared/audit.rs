@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::unistd::{User, geteuid};
 use serde::Serialize;
-use znodefs::escape;
-use znodefs::program::log::{LineLog, LogTarget};
-use znodefs::timestamp::format_time;
+use znodefs_client::escape;
+use znodefs_common::program::log::{LineLog, LogTarget};
+use znodefs_common::timestamp::format_time;
 
 use crate::base::clock::Clock;
 use crate::config::audit::AuditTarget;

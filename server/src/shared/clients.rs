@@ -14,11 +14,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use tracing::debug;
-use znodefs::SessionId;
-use znodefs::history::Login;
-use znodefs::wire::role::SERVICE_SCHEME;
-use znodefs::wire::role::rule::GROUP_SCHEME;
+use znodefs_common::history::Login;
 use znodefs_core::txn::Identity;
+use znodefs_wire::SessionId;
+use znodefs_wire::role::SERVICE_SCHEME;
+use znodefs_wire::role::rule::GROUP_SCHEME;
 
 use crate::persistence::Disks;
 use crate::persistence::disk::file::free_space_of;
@@ -67,7 +67,10 @@ impl ClientRecord {
             .iter()
             .filter(|one| one.scheme != "ip" && !one.is_superuser() && !is_shared(one));
         let user = |one: &Identity| super::audit::user(&one.scheme, &one.id);
-        named.take(USERS_MAX).map(|one| znodefs::escape::foreign(user(one)).to_string()).collect()
+        named
+            .take(USERS_MAX)
+            .map(|one| znodefs_client::escape::foreign(user(one)).to_string())
+            .collect()
     }
 }
 

@@ -21,10 +21,9 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
-use znodefs::wire::{Encode, ReplyHeader, put_frame};
-use znodefs::{ErrorCode, OpCode, SessionId, Zxid};
 use znodefs_core::session_tracker::LastHeard;
 use znodefs_core::txn::Identity;
+use znodefs_wire::{Encode, ErrorCode, OpCode, ReplyHeader, SessionId, Zxid, put_frame};
 
 use crate::shared::deletions::Deletions;
 use crate::shared::lease::AtomicLeaseStart;
@@ -155,7 +154,7 @@ pub struct Outbox {
     /// Whether the client uses TLS.
     pub uses_tls: bool,
     /// With `ssl.roles`, the ID of the client's key, until its session takes it.
-    pub(crate) key: Option<znodefs::wire::role::revocation::Revocable>,
+    pub(crate) key: Option<znodefs_wire::role::revocation::Revocable>,
     /// With `ssl.roles`, the last deletions that the client has heard of.
     pub(crate) deletions: Deletions,
     pub identities: Identities,

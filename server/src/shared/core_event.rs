@@ -4,9 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use znodefs::wire::ConnectRequest;
-use znodefs::{OpCode, SessionId, Zxid};
 use znodefs_core::zab;
+use znodefs_wire::{ConnectRequest, OpCode, SessionId, Zxid};
 
 use crate::link::LinkEvent;
 use crate::link::quorum_port::PortEvent;

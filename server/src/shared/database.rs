@@ -4,11 +4,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::{Mutex, RwLock};
-use znodefs::wire::membership::{Member, parse_members};
-use znodefs::wire::role::REVOKED_PATH;
-use znodefs::{Zxid, path};
 use znodefs_core::WatchManager;
 use znodefs_core::tree::{CONFIG_PATH, DataTree, TreeRestorer};
+use znodefs_wire::membership::{Member, parse_members};
+use znodefs_wire::role::REVOKED_PATH;
+use znodefs_wire::{Zxid, path};
 
 use super::fan_out::FanOut;
 use crate::persistence::{Storage, StorageError};

@@ -7,10 +7,9 @@
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use znodefs::ErrorCode;
-use znodefs::wire::Request;
 use znodefs_core::tree::WatchKind;
 use znodefs_core::tree::read_request::ReadOutcome;
+use znodefs_wire::{ErrorCode, Request};
 
 const REMEMBERED_MAX: usize = 64;
 

@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use znodefs::Zxid;
-use znodefs::history::Moment;
-use znodefs::program::log;
+use znodefs_common::history::Moment;
+use znodefs_common::program::log;
 use znodefs_core::tree::DataTree;
+use znodefs_wire::Zxid;
 
 use super::credentials::CredentialArguments;
 use super::data_dir::location::{Location, open_parent, require_content};

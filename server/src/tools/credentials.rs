@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::Args;
-use znodefs::Credential;
+use znodefs_client::credential::Credential;
 
 use super::error::ToolError;
 

@@ -43,8 +43,8 @@ pub(crate) fn cannot_write(file: &Path, error: &io::Error) -> ToolError {
     ToolError::Failed(format!("cannot write {}: {error}", file.display()))
 }
 
-impl From<znodefs::client::Error> for ToolError {
-    fn from(error: znodefs::client::Error) -> ToolError {
+impl From<znodefs_client::Error> for ToolError {
+    fn from(error: znodefs_client::Error) -> ToolError {
         ToolError::Failed(error.to_string())
     }
 }

@@ -6,9 +6,9 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use znodefs::wire::role::{self, rule};
-use znodefs::{Acl, Epoch};
 use znodefs_core::tree::{DataTree, OwnerKind};
+use znodefs_wire::role::{self, rule};
+use znodefs_wire::{Acl, Epoch};
 
 use super::zookeeper::snapshot;
 use crate::persistence::directories::{APACHE_DIRECTORY_NAME, apache_data};

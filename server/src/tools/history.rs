@@ -14,10 +14,10 @@ use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 
 use clap::Args;
-use znodefs::Zxid;
-use znodefs::history::{Change, Edge, Login, Selection};
-use znodefs::program::{log, mounted};
-use znodefs::timestamp::format_time;
+use znodefs_common::history::{Change, Edge, Login, Selection};
+use znodefs_common::program::{log, mounted};
+use znodefs_common::timestamp::format_time;
+use znodefs_wire::Zxid;
 
 use super::data_dir::location::Location;
 use super::data_dir::timeline::{Timeline, describe_gap};

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use sha2::{Digest, Sha256};
-use znodefs::Epoch;
 use znodefs_core::session_id::ImportedSessions;
 use znodefs_core::tree::DataTree;
+use znodefs_wire::Epoch;
 
 use super::zookeeper::directory::ServerFiles;
 use super::zookeeper::state::{self, RebuiltState};

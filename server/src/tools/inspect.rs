@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::json;
-use znodefs::history::{Moment, parse_zxid};
-use znodefs::{Epoch, Zxid};
+use znodefs_common::history::{Moment, parse_zxid};
 use znodefs_core::codec;
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::Txn;
+use znodefs_wire::{Epoch, Zxid};
 
 use super::data_dir::location::{Location, open_parent};
 use super::data_dir::log_scan::{self, ScannedSegment, SegmentEnd, SegmentHeader};

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use znodefs::Epoch;
+use znodefs_wire::Epoch;
 
 use super::data_dir::location::Location;
 use super::data_dir::origin;

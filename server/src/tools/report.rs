@@ -12,7 +12,7 @@ use std::io;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use znodefs::program::output;
+use znodefs_common::program::output;
 
 use crate::tools::error::ToolError;
 

@@ -15,11 +15,11 @@ mod whole;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use znodefs::Zxid;
-use znodefs::connection::ConnectionArguments;
-use znodefs::program::dry_run;
-use znodefs::subtree::{EXPOSURE_ADVICE, exposure};
+use znodefs_common::connection::ConnectionArguments;
+use znodefs_common::program::dry_run;
+use znodefs_common::subtree::{EXPOSURE_ADVICE, exposure};
 use znodefs_core::tree::DataTree;
+use znodefs_wire::Zxid;
 
 use super::backup::UNDO_HELP;
 use super::data_dir::location::Location;

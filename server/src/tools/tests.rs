@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use znodefs::{Acl, Epoch, SessionId, Zxid};
 use znodefs_core::codec;
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::{Txn, TxnBody, TxnChange, TxnOrigin};
+use znodefs_wire::{Acl, Epoch, SessionId, Zxid};
 
 use super::data_dir::plan::{RepairAction, RepairPlan, plan};
 use super::data_dir::state;

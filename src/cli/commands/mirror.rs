@@ -14,7 +14,7 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::{getegid, geteuid, getgroups};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::Instant;
-use znodefs::path;
+use znodefs_wire::path;
 
 use crate::cli::arguments::{parse_duration, parse_path};
 use crate::cli::connector::{Given, close};

@@ -11,7 +11,7 @@ mod tree;
 
 use std::process::ExitCode;
 
-use znodefs::client::Delivery;
+use znodefs_client::Delivery;
 
 use crate::cli::connector::{self, Connector};
 use crate::cli::failure::Failure;

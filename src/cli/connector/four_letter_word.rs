@@ -3,8 +3,9 @@
 use std::io;
 use std::time::Duration;
 
-use znodefs::client::{self, ConnectString};
-use znodefs::tls::ClientTls;
+use znodefs_client as client;
+use znodefs_client::ConnectString;
+use znodefs_client::tls::ClientTls;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 

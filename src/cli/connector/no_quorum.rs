@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use znodefs::client::{ConnectionFailure, Error, FailureKind, answer};
-use znodefs::tls::ClientTls;
+use znodefs_client::tls::ClientTls;
+use znodefs_client::{ConnectionFailure, Error, FailureKind, answer};
 
 use super::four_letter_word::four_letter_word;
 use crate::cli::failure::Failure;

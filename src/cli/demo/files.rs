@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use znodefs::wire::acl::digest_id;
+use znodefs_wire::acl::digest_id;
 
 use crate::cli::failure::Failure;
 use crate::cli::output::shell_word;

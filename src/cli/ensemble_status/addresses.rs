@@ -5,8 +5,8 @@
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
-use znodefs::client::{ConnectString, format_address};
-use znodefs::wire::membership::{Member, is_any_address, is_loopback};
+use znodefs_client::{ConnectString, format_address};
+use znodefs_wire::membership::{Member, is_any_address, is_loopback};
 
 use crate::cli::connector::Connector;
 
@@ -65,7 +65,7 @@ pub async fn resolve(hosts: Vec<&str>) -> Vec<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use znodefs::wire::membership::parse_members;
+    use znodefs_wire::membership::parse_members;
 
     use super::*;
 

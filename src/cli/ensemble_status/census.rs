@@ -9,8 +9,8 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
-use znodefs::SessionId;
-use znodefs::client::{Client, ClientOptions};
+use znodefs_client::{Client, ClientOptions};
+use znodefs_wire::SessionId;
 
 use super::EnsembleStatus;
 use super::connections::{self, Connection, ListError};

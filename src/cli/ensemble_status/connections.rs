@@ -4,10 +4,10 @@
 use std::net::SocketAddr;
 
 use serde::Serialize;
-use znodefs::client::{Client, ClientOptions, Error, Operations, answer};
-use znodefs::path::clients::{self, Entry, Page};
-use znodefs::tls::ClientTls;
-use znodefs::{ErrorCode, SessionId, Zxid};
+use znodefs_client::tls::ClientTls;
+use znodefs_client::{Client, ClientOptions, Error, Operations, answer};
+use znodefs_wire::path::clients::{self, Entry, Page};
+use znodefs_wire::{ErrorCode, SessionId, Zxid};
 
 use crate::cli::connector::four_letter_word;
 

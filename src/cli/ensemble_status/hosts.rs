@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
-use znodefs::SessionId;
-use znodefs::client::{Client, format_address};
+use znodefs_client::{Client, format_address};
+use znodefs_wire::SessionId;
 
 use super::connections::{self, Connection, ListError};
 use super::{addresses, members};

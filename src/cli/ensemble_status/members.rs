@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use znodefs::client::{Client, ConnectString, Operations, format_address};
-use znodefs::path::CONFIG_PATH;
-use znodefs::wire::membership::{Member, ServerId, parse_line};
+use znodefs_client::{Client, ConnectString, Operations, format_address};
+use znodefs_wire::membership::{Member, ServerId, parse_line};
+use znodefs_wire::path::CONFIG_PATH;
 
 use super::addresses::{candidates, hosts, resolve};
 use super::{SERVER_ID, ServerStatus, query_all};
@@ -23,7 +23,9 @@ pub fn server_id(client: &Client) -> ServerId {
 pub async fn read(client: &Client) -> Result<Vec<Member>, Failure> {
     let data = match client.get_data(CONFIG_PATH, false).await {
         Ok((data, _)) => data.unwrap_or_default(),
-        Err(error) if error.code() == Some(znodefs::ErrorCode::NoNode) => return Ok(Vec::new()),
+        Err(error) if error.code() == Some(znodefs_wire::ErrorCode::NoNode) => {
+            return Ok(Vec::new());
+        }
         Err(error) => return Err(Failure::operation(CONFIG_PATH, error, |_| None)),
     };
     Ok(String::from_utf8_lossy(&data).lines().flat_map(parse_line).collect())

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::{EnsembleStatus, ServerStatus};
 

@@ -19,7 +19,7 @@ use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{Pid, getppid};
-use znodefs::program::mount_table::is_of_dead_mount;
+use znodefs_common::program::mount_table::is_of_dead_mount;
 
 use super::link::{HELPER, Replier, Request, next_request};
 

@@ -1,6 +1,6 @@
 //! The keys of `znode fs flock --once` in the lock's file: one per line, the oldest first. No I/O.
 
-use znodefs::text_file;
+use znodefs_client::text_file;
 
 /// The oldest keys are dropped from a list that exceeds both limits.
 const LIST_LENGTH_MAX: usize = 64 * 1024;

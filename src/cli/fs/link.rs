@@ -15,8 +15,8 @@ use nix::unistd::{dup2_stderr, dup2_stdin, dup2_stdout};
 use rustix::net::RecvFlags;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use znodefs::claims::Claim;
-use znodefs::program::helper::Helper;
+use znodefs_common::claims::Claim;
+use znodefs_common::program::helper::Helper;
 
 use crate::cli::failure::Failure;
 use crate::cli::supervise::channel::{self, Packet, Peer, Socket};

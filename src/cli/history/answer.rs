@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use znodefs::client::{Client, Error, Operations};
-use znodefs::history::{End, NEXT_PATH, Query, Record, Refusal};
-use znodefs::{ErrorCode, Zxid};
+use znodefs_client::{Client, Error, Operations};
+use znodefs_common::history::{End, NEXT_PATH, Query, Record, Refusal};
+use znodefs_wire::{ErrorCode, Zxid};
 
 /// The pauses before a query is repeated because its key has another one, which may be about to end.
 /// Together they outlast a query whose client has stopped reading.

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use znodefs::client::{Client, ClientOptions, format_address};
-use znodefs::history::{Query, Record};
+use znodefs_client::{Client, ClientOptions, format_address};
+use znodefs_common::history::{Query, Record};
 
 use super::answer::Answer;
 use crate::cli::connector::{self, Connector, without_chroot};

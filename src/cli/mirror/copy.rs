@@ -22,7 +22,7 @@ use nix::sys::stat::{FileStat, Mode, UtimensatFlags, fstat, lstat, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{fsync, geteuid, syncfs};
 use tokio::time::Instant;
-use znodefs::file_view::FileKind;
+use znodefs_file_view::FileKind;
 
 use super::entry::{Action, Attributes, Entry, Listing, Loss, Step, Version, link_target};
 use super::failures::{Failures, Problems, Reason};

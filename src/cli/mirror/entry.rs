@@ -8,10 +8,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use znodefs::file_view::FileKind;
-use znodefs::file_view::permission::ProvedIdentities;
-use znodefs::wire::role::rule;
-use znodefs::{Acl, Permissions, Stat, Zxid, metadata};
+use znodefs_file_view::permission::ProvedIdentities;
+use znodefs_file_view::{FileKind, metadata};
+use znodefs_wire::role::rule;
+use znodefs_wire::{Acl, Permissions, Stat, Zxid};
 
 /// The mode of all symbolic links.
 const LINK_MODE: u16 = 0o777;

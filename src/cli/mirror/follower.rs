@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use znodefs::client::Error;
-use znodefs::wire::{EventType, WatchedEvent};
-use znodefs::{ErrorCode, SessionId};
+use znodefs_client::Error;
+use znodefs_wire::{ErrorCode, EventType, SessionId, WatchedEvent};
 
 use super::copy::how_to_accept;
 use super::disk::{Disk, Order, thread_ended};

@@ -11,10 +11,10 @@ use std::time::Duration;
 use notify::{RecommendedWatcher, RecursiveMode, Watcher};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
-use znodefs::Credential;
-use znodefs::connection::identities;
-use znodefs::file_view::permission::ProvedIdentities;
-use znodefs::tls::ClientTls;
+use znodefs_client::credential::Credential;
+use znodefs_client::tls::ClientTls;
+use znodefs_common::connection::identities;
+use znodefs_file_view::permission::ProvedIdentities;
 
 use super::entry::digest;
 use crate::cli::connector::Connector;

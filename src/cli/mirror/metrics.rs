@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use znodefs::client::SessionState;
-use znodefs::program::metrics::{Port, label, sample};
+use znodefs_client::SessionState;
+use znodefs_common::program::metrics::{Port, label, sample};
 
 use super::disk::Order;
 use super::follower::Follower;

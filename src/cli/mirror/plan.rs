@@ -16,11 +16,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use znodefs::file_view::{self, FileKind, names};
-use znodefs::recipe::lock_directory::may_be_lock_directory;
-use znodefs::wire::filter::HIDDEN_CHILD;
-use znodefs::wire::{EventType, Request, Response, WatchedEvent};
-use znodefs::{Acl, ErrorCode, Stat, Zxid, path};
+use znodefs_client::recipe::lock_directory::may_be_lock_directory;
+use znodefs_file_view as file_view;
+use znodefs_file_view::{FileKind, names};
+use znodefs_wire::filter::HIDDEN_CHILD;
+use znodefs_wire::{Acl, ErrorCode, EventType, Request, Response, Stat, WatchedEvent, Zxid, path};
 
 use super::entry::{
     Action, Attributes, Deletion, Entry, Listing, Loss, Step, Version, Viewer, link_target,

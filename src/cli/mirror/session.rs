@@ -5,14 +5,16 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-use znodefs::client::{
+use znodefs_client::{
     Client, ClientOptions, ConnectString, Delivery, Error, SessionState, SessionTicket,
 };
-use znodefs::subtree::ancestry;
-use znodefs::wire::request::CreateRequest;
-use znodefs::wire::role::ORIGIN_PATH;
-use znodefs::wire::{AddWatchMode, Request, Response, WatchedEvent, WatcherType, filter};
-use znodefs::{Acl, CreateMode, ErrorCode, Permissions, Zxid};
+use znodefs_common::subtree::ancestry;
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::role::ORIGIN_PATH;
+use znodefs_wire::{
+    Acl, AddWatchMode, CreateMode, ErrorCode, Permissions, Request, Response, WatchedEvent,
+    WatcherType, Zxid, filter,
+};
 
 use super::identity::Identity;
 use super::source::Witness;

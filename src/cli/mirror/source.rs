@@ -6,7 +6,7 @@
 //! the subtree's root and its parents identify the tree.
 
 use serde::{Deserialize, Serialize};
-use znodefs::{Stat, Zxid};
+use znodefs_wire::{Stat, Zxid};
 
 /// Stored as JSON in the copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
-use znodefs::SessionId;
-use znodefs::client::config_file::USERS_DIRECTORY;
-use znodefs::client::{Client, SessionState};
-use znodefs::connection::CONFIG_DEFAULT;
-use znodefs::mount_report::MountReport;
-use znodefs::program::service_manager;
-use znodefs::tls::role_of;
-use znodefs::wire::role::Role;
+use znodefs_client::config_file::USERS_DIRECTORY;
+use znodefs_client::tls::role_of;
+use znodefs_client::{Client, SessionState};
+use znodefs_common::connection::CONFIG_DEFAULT;
+use znodefs_common::mount_report::MountReport;
+use znodefs_common::program::service_manager;
+use znodefs_wire::SessionId;
+use znodefs_wire::role::Role;
 
 use super::failures::Problems;
 use crate::cli::failure::print_message;

@@ -19,7 +19,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::entry::{Attributes, Deletion, Loss, Step};
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use unicode_width::UnicodeWidthStr;
-use znodefs::program::terminal::wrap;
+use znodefs_common::program::terminal::wrap;
 
 /// A single huge cell does not widen all rows.
 const CELL_WIDTH_MAX: usize = 60;

@@ -17,11 +17,13 @@ use openssl::x509::extension::{
 };
 use openssl::x509::{GeneralNameRef, X509, X509Builder, X509Name};
 use serde::{Deserialize, Serialize};
-use znodefs::mount_report::SHORT_LIFETIME;
-use znodefs::tls::{BACKDATING, groups_of, issuer_of, key_id, revocable, role_of, subject_of};
-use znodefs::wire::role::revocation::{Revocable, generation_uri};
-use znodefs::wire::role::rule::Group;
-use znodefs::wire::role::{Role, SERVICE_PURPOSE};
+use znodefs_client::tls::{
+    BACKDATING, groups_of, issuer_of, key_id, revocable, role_of, subject_of,
+};
+use znodefs_common::mount_report::SHORT_LIFETIME;
+use znodefs_wire::role::revocation::{Revocable, generation_uri};
+use znodefs_wire::role::rule::Group;
+use znodefs_wire::role::{Role, SERVICE_PURPOSE};
 
 use super::host_name::HostName;
 use crate::cli::failure::Failure;
@@ -52,7 +54,7 @@ pub struct Identity {
     pub aliases: Vec<HostName>,
     /// The name by which servers know a revoked key.
     pub key_id: String,
-    /// See [`znodefs::wire::role::revocation`].
+    /// See [`znodefs_wire::role::revocation`].
     pub generation: u64,
     /// The name of the authority.
     pub issuer: String,

@@ -7,8 +7,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use openssl::sha::sha256;
 use serde::{Deserialize, Serialize};
-use znodefs::client::ConnectString;
-use znodefs::wire::membership::{Member, member_lines, parse_members};
+use znodefs_client::ConnectString;
+use znodefs_wire::membership::{Member, member_lines, parse_members};
 
 use super::authority::Identity;
 use crate::cli::output::format_json;
@@ -93,8 +93,8 @@ impl Bundle {
 
     /// Ignores white space, and text around the markers.
     pub fn decode(bytes: &[u8]) -> Result<Bundle, String> {
-        let text = visible(&znodefs::text_file::decode(bytes));
-        Bundle::parse(&text).map_err(|reason| match znodefs::text_file::check(&text) {
+        let text = visible(&znodefs_client::text_file::decode(bytes));
+        Bundle::parse(&text).map_err(|reason| match znodefs_client::text_file::check(&text) {
             Ok(()) => reason,
             Err(error) => format!("{reason}; the file has {error}"),
         })

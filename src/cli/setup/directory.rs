@@ -6,8 +6,8 @@ use std::fs::{self, File};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use znodefs::wire::role::Role;
-use znodefs::wire::role::rule::Group;
+use znodefs_wire::role::Role;
+use znodefs_wire::role::rule::Group;
 
 use super::authority::{Authority, Claims};
 use super::files::{self, PRIVATE, cannot};

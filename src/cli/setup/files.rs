@@ -10,7 +10,7 @@ use nix::unistd::{User, geteuid};
 use rustix::buffer::spare_capacity;
 use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, lgetxattr, setxattr};
 use rustix::io::Errno;
-use znodefs::text_file;
+use znodefs_client::text_file;
 
 use crate::cli::failure::Failure;
 

@@ -44,7 +44,7 @@ impl FromStr for HostName {
             Ok(address) if address.is_unspecified() => Err("expected the address of one host"),
             Ok(address) => Ok(HostName(address.to_string())),
             Err(_) if text.len() > LENGTH_MAX => Err("a certificate allows at most 64 characters"),
-            Err(_) => match znodefs::tls::server_name(text) {
+            Err(_) => match znodefs_client::tls::server_name(text) {
                 Some(name) => Ok(HostName(name.to_str().to_ascii_lowercase())),
                 None => Err("expected one host name or IP address, without a user or a port"),
             },

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::User;
-use znodefs::client::ConnectString;
-use znodefs::client::config_file::USERS_DIRECTORY;
-use znodefs::connection::MOUNT_CERTIFICATE_FILE;
-use znodefs::wire::role::{Role, revocation};
+use znodefs_client::ConnectString;
+use znodefs_client::config_file::USERS_DIRECTORY;
+use znodefs_common::connection::MOUNT_CERTIFICATE_FILE;
+use znodefs_wire::role::{Role, revocation};
 
 use super::authority::Identity;
 use super::bundle::Bundle;

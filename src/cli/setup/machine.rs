@@ -7,7 +7,7 @@ use std::time::UNIX_EPOCH;
 
 use nix::sys::utsname::uname;
 use nix::unistd::{User, geteuid};
-use znodefs::program::mount_table::znodefs_mounts;
+use znodefs_common::program::mount_table::znodefs_mounts;
 
 use super::host_name::HostName;
 use crate::cli::failure::Failure;

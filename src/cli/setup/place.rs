@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{AccessFlags, User, access};
-use znodefs::client::config_file::{USERS_DIRECTORY, home_directory};
-use znodefs::wire::role::Role;
+use znodefs_client::config_file::{USERS_DIRECTORY, home_directory};
+use znodefs_wire::role::Role;
 
 use super::bundle::Bundle;
 use super::settings::CLIENT_FILE;

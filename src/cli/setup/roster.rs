@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, Serializer};
-use znodefs::wire::membership::{Member, MemberRole, ServerId};
-use znodefs::wire::role::Role;
-use znodefs::wire::role::revocation::{Revoked, subject_entry};
+use znodefs_wire::membership::{Member, MemberRole, ServerId};
+use znodefs_wire::role::Role;
+use znodefs_wire::role::revocation::{Revoked, subject_entry};
 
 use super::authority::{Authority, Identity};
 use super::bundle::{Bundle, Members};

@@ -4,8 +4,8 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use znodefs::client::ConnectString;
-use znodefs::properties::{self, Property};
+use znodefs_client::ConnectString;
+use znodefs_common::properties::{self, Property};
 
 use super::bundle::Bundle;
 

@@ -7,7 +7,7 @@ const FILE_SYSTEM: &str = "fuse.znodefs";
 /// Returns the advice for a machine whose updatedb does not skip mounts.
 pub fn advice(root: &Path) -> Option<String> {
     let file = root.join("etc/updatedb.conf");
-    let text = znodefs::text_file::read(&file).ok()?;
+    let text = znodefs_client::text_file::read(&file).ok()?;
     (!skips_mounts(&String::from_utf8_lossy(&text))).then(|| {
         let file = file.display();
         format!("warning: updatedb will read the whole tree every night (add {FILE_SYSTEM} to PRUNEFS in {file})")

@@ -18,7 +18,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-use znodefs::program::descriptors;
+use znodefs_common::program::descriptors;
 
 /// Enough for the longest path, which JSON spells as numbers.
 const PACKET_LENGTH_MAX: usize = 64 * 1024;

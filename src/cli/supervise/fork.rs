@@ -14,8 +14,8 @@ use nix::unistd::{ForkResult, Pid, setpgid};
 use procfs_core::FromRead;
 use procfs_core::process::Stat;
 use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd};
-use znodefs::program::helper::Helper;
-use znodefs::program::is_ignored;
+use znodefs_common::program::helper::Helper;
+use znodefs_common::program::is_ignored;
 
 use super::process_tree::numbers_in;
 
@@ -28,7 +28,7 @@ pub fn fork(kind: Helper, main: impl FnOnce()) -> io::Result<Pid> {
     if !std::fs::exists("/proc/self/fd")? {
         return Err(io::Error::other("/proc is not mounted"));
     }
-    znodefs::program::log::wait_for_thread();
+    znodefs_common::program::log::wait_for_thread();
     // Our handlers would tell our runtime of the copy's signals.
     let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
     // SAFETY: the child keeps to the header's rule, and never returns into our frames.

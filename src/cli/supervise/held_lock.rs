@@ -12,11 +12,12 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use znodefs::ErrorCode;
-use znodefs::client::{Client, Delivery, Sink};
-use znodefs::recipe::lease::Renewal;
-use znodefs::recipe::{LockError, LockGuard, LockMode, LockRequest, RecipeError, holder_name};
-use znodefs::wire::Response;
+use znodefs_client::recipe::lease::Renewal;
+use znodefs_client::recipe::{
+    LockError, LockGuard, LockMode, LockRequest, RecipeError, holder_name,
+};
+use znodefs_client::{Client, Delivery, Sink};
+use znodefs_wire::{ErrorCode, Response};
 
 use super::channel;
 use super::child::{ChildCommand, ChildExit, CommandLine, JobLock};

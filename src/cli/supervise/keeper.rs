@@ -23,8 +23,8 @@ use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFl
 use nix::unistd::{Pid, getppid};
 use rustix::net::RecvFlags;
 use serde::de::DeserializeOwned;
-use znodefs::program::handover::TERMINATION_GRACE;
-use znodefs::recipe::boot_time;
+use znodefs_client::recipe::boot_time;
+use znodefs_common::program::handover::TERMINATION_GRACE;
 
 use super::channel;
 use super::process_tree::{Waited, describe, is_proc_ours, wait_for_any};

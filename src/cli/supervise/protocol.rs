@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
-use znodefs::recipe::lease::Lease;
+use znodefs_client::recipe::lease::Lease;
 
 /// The descriptors are inherited, and belong to the keeper.
 pub struct Plan {

@@ -12,7 +12,7 @@ use nix::sys::signal::{
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{ForkResult, fork, getpgrp};
 use tokio::signal::unix::{self, SignalKind};
-use znodefs::program::is_ignored;
+use znodefs_common::program::is_ignored;
 
 use crate::cli::failure::Failure;
 

@@ -13,8 +13,8 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{Pid, setpgid};
 use rustix::net::RecvFlags;
-use znodefs::program::helper::Helper;
-use znodefs::program::is_ignored;
+use znodefs_common::program::helper::Helper;
+use znodefs_common::program::is_ignored;
 
 use super::channel::{self, Peer};
 use super::fork::{close_all_but, fork, inheritable};

@@ -4,9 +4,10 @@ pub mod edit;
 
 use std::collections::BTreeMap;
 
-use znodefs::client::{Client, Error, Operations};
-pub use znodefs::subtree::is_masked;
-use znodefs::{Acl, ErrorCode, Stat, metadata};
+use znodefs_client::{Client, Error, Operations};
+pub use znodefs_common::subtree::is_masked;
+use znodefs_file_view::metadata;
+use znodefs_wire::{Acl, ErrorCode, Stat};
 
 use super::walk::TreeWalk;
 use super::{if_exists, is_reserved, pipeline};

@@ -1,11 +1,10 @@
 //! Copies and moves a subtree, as an export and an import would. Neither is atomic, but a move
 //! deletes only the versions that it has copied.
 
-use znodefs::client::{Client, Error, Operations};
-use znodefs::subtree::{Archive, Change, Entry, Existing, Plan, absolute};
-use znodefs::wire::Request;
-use znodefs::wire::role::rule::{self, Rule};
-use znodefs::{Acl, ErrorCode, path};
+use znodefs_client::{Client, Error, Operations};
+use znodefs_common::subtree::{Archive, Change, Entry, Existing, Plan, absolute};
+use znodefs_wire::role::rule::{self, Rule};
+use znodefs_wire::{Acl, ErrorCode, Request, path};
 
 use super::acl::is_masked;
 use super::export::read_lasting;

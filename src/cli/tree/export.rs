@@ -2,11 +2,12 @@
 
 use std::collections::HashSet;
 
-use znodefs::client::{Client, Error, Operations};
-use znodefs::history::{Lifetime, PastZnode};
-use znodefs::recipe::lock_directory::{HOLDER, is_lock_directory};
-use znodefs::subtree::counter::{counter_of, number_in};
-use znodefs::{Stat, metadata, path};
+use znodefs_client::recipe::lock_directory::{HOLDER, is_lock_directory};
+use znodefs_client::{Client, Error, Operations};
+use znodefs_common::history::{Lifetime, PastZnode};
+use znodefs_common::subtree::counter::{counter_of, number_in};
+use znodefs_file_view::metadata;
+use znodefs_wire::{Stat, path};
 
 use super::acl::is_masked;
 use super::if_exists;

@@ -3,12 +3,12 @@
 //! file locks. The check changes nothing, and is not atomic with the change.
 
 use serde::de::IgnoredAny;
-use znodefs::client::{Client, Error, Operations};
-use znodefs::recipe::contender::Contender;
-use znodefs::recipe::lock_directory::HOLDER;
-use znodefs::subtree::absolute;
-use znodefs::wire::role::rule::LOCKS_PATH;
-use znodefs::{ErrorCode, Stat, path};
+use znodefs_client::recipe::contender::Contender;
+use znodefs_client::recipe::lock_directory::HOLDER;
+use znodefs_client::{Client, Error, Operations};
+use znodefs_common::subtree::absolute;
+use znodefs_wire::role::rule::LOCKS_PATH;
+use znodefs_wire::{ErrorCode, Stat, path};
 
 use super::locks::{self, Claim};
 use super::{ancestry, if_exists, rules};
@@ -47,7 +47,7 @@ pub enum Harm {
     NewParents(Vec<String>),
     /// With the parser's message.
     BrokenJson(String),
-    /// With the [objection](znodefs::subtree::Plan::objection) to a copy.
+    /// With the [objection](znodefs_common::subtree::Plan::objection) to a copy.
     NewAccess(String),
     /// The client may be unable to change the new ACL again.
     Lockout,

@@ -6,10 +6,11 @@ use std::io::BufRead;
 
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::sysinfo::sysinfo;
-use znodefs::client::Client;
-use znodefs::subtree::counter::number_in;
-use znodefs::subtree::{Archive, Change, Entry, Existing, Plan, WriteError, Writer};
-use znodefs::{Acl, metadata, path};
+use znodefs_client::Client;
+use znodefs_common::subtree::counter::number_in;
+use znodefs_common::subtree::{Archive, Change, Entry, Existing, Plan, WriteError, Writer};
+use znodefs_file_view::metadata;
+use znodefs_wire::{Acl, path};
 
 use super::is_reserved;
 use super::text::{self, SuspectedTypo, lines::LineError};

@@ -1,4 +1,4 @@
-//! Finds the holders of locks with [`znodefs::claims`], adds what the servers know about them, and
+//! Finds the holders of locks with [`znodefs_common::claims`], adds what the servers know about them, and
 //! prints them.
 
 pub mod area;
@@ -6,12 +6,12 @@ pub mod breaking;
 
 use std::io::{self, BufWriter, Write};
 
-pub use znodefs::claims::{
+use znodefs_client::Client;
+pub use znodefs_client::recipe::place;
+pub use znodefs_common::claims::{
     Claim, ClaimRow, LockKind, find, in_order, is_mixed, may_persist, mixed_queues, read_claims,
 };
-use znodefs::client::Client;
-pub use znodefs::recipe::place;
-use znodefs::timestamp::format_time;
+use znodefs_common::timestamp::format_time;
 
 use crate::cli::connector::Connector;
 use crate::cli::ensemble_status::hosts;

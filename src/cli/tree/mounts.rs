@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde::Serialize;
-use znodefs::client::{Client, Error};
-use znodefs::mount_report::MountReport;
-use znodefs::wire::{Request, Response, report};
-use znodefs::{ErrorCode, path};
+use znodefs_client::{Client, Error};
+use znodefs_common::mount_report::MountReport;
+use znodefs_wire::{ErrorCode, Request, Response, path, report};
 
 use super::pipeline;
 

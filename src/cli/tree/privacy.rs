@@ -1,13 +1,13 @@
 //! Chooses the ACL of a new znode if the user does not give one. ACLs are not inherited, so the
 //! open one would make a secret in a private directory readable for everyone.
 
-use znodefs::client::{Client, Error, Operations};
-use znodefs::file_view::permission::is_masked;
-use znodefs::own_access::grants;
-use znodefs::subtree::has_role;
-use znodefs::wire::response::ClientInfo;
-use znodefs::wire::role::{self, rule};
-use znodefs::{Acl, ErrorCode, Permissions, path};
+use znodefs_client::{Client, Error, Operations};
+use znodefs_common::own_access::grants;
+use znodefs_common::subtree::has_role;
+use znodefs_file_view::permission::is_masked;
+use znodefs_wire::response::ClientInfo;
+use znodefs_wire::role::{self, rule};
+use znodefs_wire::{Acl, ErrorCode, Permissions, path};
 
 use super::ancestry;
 

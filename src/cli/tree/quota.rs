@@ -2,12 +2,11 @@
 //! `/zookeeper/quota/a/zookeeper_limits` and `zookeeper_stats`, in which the servers count the
 //! usage. The client must have no chroot.
 
-use znodefs::client::{Client, Error, Operations};
-pub use znodefs::subtree::quota::Amounts;
-use znodefs::subtree::quota::{LIMITS, QUOTAS, USAGE};
-use znodefs::wire::Request;
-use znodefs::wire::request::CreateRequest;
-use znodefs::{Acl, CreateMode, ErrorCode, path};
+use znodefs_client::{Client, Error, Operations};
+pub use znodefs_common::subtree::quota::Amounts;
+use znodefs_common::subtree::quota::{LIMITS, QUOTAS, USAGE};
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::{Acl, CreateMode, ErrorCode, Request, path};
 
 use super::if_exists;
 use super::walk::TreeWalk;

@@ -1,9 +1,10 @@
-//! Finds, sets and removes rules ([`znodefs::wire::role::rule`]). The client must have no chroot.
+//! Finds, sets and removes rules ([`znodefs_wire::role::rule`]). The client must have no chroot.
 
-use znodefs::client::{Client, Error, Operations};
-use znodefs::subtree::gains::{Gains, READ_AND_WRITE};
-use znodefs::wire::role::rule::{self, Hosts, LOCKS_PATH, Rule};
-use znodefs::{Acl, CreateMode, ErrorCode, Permissions, metadata, path};
+use znodefs_client::{Client, Error, Operations};
+use znodefs_common::subtree::gains::{Gains, READ_AND_WRITE};
+use znodefs_file_view::metadata;
+use znodefs_wire::role::rule::{self, Hosts, LOCKS_PATH, Rule};
+use znodefs_wire::{Acl, CreateMode, ErrorCode, Permissions, path};
 
 use super::acl::{AclBatch, Found, PathError};
 use super::{ancestry, if_exists, pipeline};

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use znodefs::client::Client;
-use znodefs::subtree::absolute;
-use znodefs::wire::stat::size;
-use znodefs::{ErrorCode, path};
+use znodefs_client::Client;
+use znodefs_common::subtree::absolute;
+use znodefs_wire::stat::size;
+use znodefs_wire::{ErrorCode, path};
 
 use super::acl::PathError;
 use super::ancestry;

@@ -9,8 +9,8 @@ use std::io::BufRead;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use znodefs::escape::{foreign, is_unsafe};
-use znodefs::{Acl, Permissions, path};
+use znodefs_client::escape::{foreign, is_unsafe};
+use znodefs_wire::{Acl, Permissions, path};
 
 use super::acl::is_masked;
 use crate::cli::output::format_json;

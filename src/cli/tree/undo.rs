@@ -7,15 +7,16 @@ mod report;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use znodefs::client::{Client, Operations};
-use znodefs::history::{Lifetime, PastZnode, is_bookkeeping};
-use znodefs::recipe::lock_directory::is_marked;
-use znodefs::subtree::counter::counter_of;
-use znodefs::subtree::{
+use znodefs_client::recipe::lock_directory::is_marked;
+use znodefs_client::{Client, Operations};
+use znodefs_common::history::{Lifetime, PastZnode, is_bookkeeping};
+use znodefs_common::subtree::counter::counter_of;
+use znodefs_common::subtree::{
     Archive, Change, Entry, Existing, Original, Plan, Value, Writer, is_masked,
 };
-use znodefs::wire::role::rule;
-use znodefs::{CreateMode, Zxid, metadata, path};
+use znodefs_file_view::metadata;
+use znodefs_wire::role::rule;
+use znodefs_wire::{CreateMode, Zxid, path};
 
 use super::ancestry;
 use super::import::failure;

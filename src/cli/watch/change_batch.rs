@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::watched_tree::TreeChange;
 
@@ -96,7 +96,7 @@ pub fn format_line(change_type: &str, path: &str, zxid: Option<Zxid>) -> String 
 
 #[cfg(test)]
 mod tests {
-    use znodefs::recipe::ChangeKind;
+    use znodefs_client::recipe::ChangeKind;
 
     use super::*;
 

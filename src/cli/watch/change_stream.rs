@@ -3,9 +3,9 @@
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use znodefs::client::{Client, Delivery, Error};
-use znodefs::recipe::{Changes, WatchItem};
-use znodefs::{ErrorCode, Zxid};
+use znodefs_client::recipe::{Changes, WatchItem};
+use znodefs_client::{Client, Delivery, Error};
+use znodefs_wire::{ErrorCode, Zxid};
 
 use super::watched_tree::TreeChange;
 use crate::cli::connector::Connector;

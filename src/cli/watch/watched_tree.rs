@@ -1,7 +1,7 @@
 //! A change in a watched tree, which a stream or a mirror reports.
 
-use znodefs::Zxid;
-pub use znodefs::recipe::ChangeKind;
+pub use znodefs_client::recipe::ChangeKind;
+use znodefs_wire::Zxid;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TreeChange {

@@ -4,8 +4,8 @@
 use hyper::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use znodefs::difference::changed_ranges;
-use znodefs::wire::FRAME_LENGTH_MAX_DEFAULT;
+use znodefs_common::difference::changed_ranges;
+use znodefs_wire::FRAME_LENGTH_MAX_DEFAULT;
 
 use super::changes::{self, AclEdit, Creation, Deletion, Edit, Transfer};
 use super::listing::Selection;

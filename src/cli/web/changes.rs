@@ -7,10 +7,12 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use hyper::StatusCode;
 use serde::Deserialize;
-use znodefs::client::{Client, Operations};
-use znodefs::recipe::lock::create_parents;
-use znodefs::wire::response::ClientInfo;
-use znodefs::{Acl, CreateMode, Credential, Permissions, Stat, metadata, path};
+use znodefs_client::credential::Credential;
+use znodefs_client::recipe::lock::create_parents;
+use znodefs_client::{Client, Operations};
+use znodefs_file_view::metadata;
+use znodefs_wire::response::ClientInfo;
+use znodefs_wire::{Acl, CreateMode, Permissions, Stat, path};
 
 use super::problem::Problem;
 use super::reads;

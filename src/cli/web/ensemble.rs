@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, MissedTickBehavior};
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 
 use super::session::Session;
 use crate::cli::connector::Connector;

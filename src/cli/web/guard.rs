@@ -10,7 +10,7 @@ use hyper::header::{AUTHORIZATION, HOST, ORIGIN};
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode};
 use subtle::ConstantTimeEq;
-use znodefs::escape::foreign;
+use znodefs_client::escape::foreign;
 
 use super::problem::Problem;
 

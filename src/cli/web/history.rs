@@ -2,7 +2,7 @@
 //! key at a time, so the page sends one only when its user asks for it.
 
 use serde_json::{Value, json};
-use znodefs::history::{Action, Change, Login, is_bookkeeping};
+use znodefs_common::history::{Action, Change, Login, is_bookkeeping};
 
 use super::problem::Problem;
 use crate::cli::arguments::parse_path;

@@ -1,11 +1,10 @@
 //! Finds the holders of one file or lock directory for its page, without a search of the tree.
 
 use serde_json::{Value, json};
-use znodefs::client::{Client, Error, Operations, PendingResponse};
-use znodefs::recipe::lock_directory::HOLDER;
-use znodefs::subtree::absolute;
-use znodefs::wire::Request;
-use znodefs::{ErrorCode, SessionId, Stat, path};
+use znodefs_client::recipe::lock_directory::HOLDER;
+use znodefs_client::{Client, Error, Operations, PendingResponse};
+use znodefs_common::subtree::absolute;
+use znodefs_wire::{ErrorCode, Request, SessionId, Stat, path};
 
 use crate::cli::tree::locks::{self, place::queue_of_file};
 

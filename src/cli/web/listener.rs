@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::header::HeaderValue;
 use hyper::{Method, Request, Response, StatusCode};
 use tokio::net::{TcpListener, TcpStream};
-use znodefs::program::http::{self, Body};
+use znodefs_common::program::http::{self, Body};
 
 use super::Console;
 use super::api::{self, Answer};

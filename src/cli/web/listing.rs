@@ -7,8 +7,8 @@ use std::rc::Rc;
 
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
-use znodefs::client::{Client, Error, Operations};
-use znodefs::{Stat, path};
+use znodefs_client::{Client, Error, Operations};
+use znodefs_wire::{Stat, path};
 
 use crate::cli::tree::is_marker;
 

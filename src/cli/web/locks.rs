@@ -9,9 +9,9 @@ use futures_util::future::select_all;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
-use znodefs::client::{Client, Error, Operations};
-use znodefs::wire::role::rule::LOCKS_PATH;
-use znodefs::{ErrorCode, path};
+use znodefs_client::{Client, Error, Operations};
+use znodefs_wire::role::rule::LOCKS_PATH;
+use znodefs_wire::{ErrorCode, path};
 
 use super::clients::Hosts;
 use super::problem::Problem;
@@ -137,7 +137,7 @@ impl Candidates {
     ) -> Result<Option<Vec<Claim>>, (String, Error)> {
         let ask = |path: &&String| client.stat(path, false);
         pipeline(&self.unchecked, ask, |path, reply| match reply {
-            Ok(stat) if znodefs::claims::may_be_claim(path, &stat) => {
+            Ok(stat) if znodefs_common::claims::may_be_claim(path, &stat) => {
                 self.have_changed |= self.paths.insert(path.clone());
                 Ok(())
             }

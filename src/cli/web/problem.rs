@@ -2,8 +2,8 @@
 
 use hyper::StatusCode;
 use serde_json::{Value, json};
-use znodefs::ErrorCode;
-use znodefs::client::Error;
+use znodefs_client::Error;
+use znodefs_wire::ErrorCode;
 
 use crate::cli::failure::Failure;
 use crate::cli::tree::harm::Harm;

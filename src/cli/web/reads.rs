@@ -5,9 +5,10 @@ use std::collections::HashSet;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
-use znodefs::client::{Client, Error, Operations};
-use znodefs::wire::role::rule::{Hosts, Rule};
-use znodefs::{Acl, ErrorCode, Stat, metadata, path};
+use znodefs_client::{Client, Error, Operations};
+use znodefs_file_view::metadata;
+use znodefs_wire::role::rule::{Hosts, Rule};
+use znodefs_wire::{Acl, ErrorCode, Stat, path};
 
 use super::holders;
 use super::listing::{Listings, PAGE_LENGTH, Selection};

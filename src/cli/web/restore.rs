@@ -9,10 +9,10 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use znodefs::client::Client;
-use znodefs::history::{Extent, Moment, is_bookkeeping, parse_zxid};
-use znodefs::subtree::{Change, Plan};
-use znodefs::{Zxid, path};
+use znodefs_client::Client;
+use znodefs_common::history::{Extent, Moment, is_bookkeeping, parse_zxid};
+use znodefs_common::subtree::{Change, Plan};
+use znodefs_wire::{Zxid, path};
 
 use super::changes::require_consent;
 use super::history::{abridged, valid_path};

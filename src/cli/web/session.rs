@@ -3,8 +3,8 @@
 
 use std::cell::RefCell;
 
-use znodefs::Zxid;
-use znodefs::client::{Client, Delivery, Error, Operations, SessionState};
+use znodefs_client::{Client, Delivery, Error, Operations, SessionState};
+use znodefs_wire::Zxid;
 
 use super::problem::Problem;
 use crate::cli::connector::{self, Connector};

@@ -3,7 +3,8 @@
 use znodefs::client::ConnectString;
 use znodefs::wire::digest_md5;
 use znodefs::wire::membership::{Member, conflict, member_lines, parse_members, parse_version};
-use znodefs::{Acl, Credential, path};
+use znodefs::{Acl, path};
+use znodefs_client::credential::Credential;
 use znodefs_server::harness::config::{keys, properties};
 use znodefs_server::harness::sasl;
 

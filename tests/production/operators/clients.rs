@@ -72,7 +72,7 @@ fn only_a_superuser_learns_the_host_of_a_session() {
 
 #[test]
 fn a_long_list_has_each_session_once_and_keeps_the_order_of_replies() {
-    znodefs::program::descriptors::raise_limit();
+    znodefs_common::program::descriptors::raise_limit();
     let settings = "maxClientCnxns=0\nmaxSessionsPerAddress=0\nforceSync=no\nminSessionTimeout=300000\n\
         maxSessionTimeout=300000\nDigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
     let server = Znoded::configured(settings, "");

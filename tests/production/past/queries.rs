@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use znodefs::history::{End, NEXT_PATH, Query, Record, Refusal, Selection, Ticket};
 use znodefs::{ErrorCode, Zxid};
+use znodefs_common::history::{End, NEXT_PATH, Query, Record, Refusal, Selection, Ticket};
 use znodefs_tests::{Production, WireClient, wait_until};
 
 use super::{now, objects};
@@ -63,7 +63,7 @@ fn each_key_has_one_query_until_its_client_goes_and_the_replica_has_four() {
     wait_until("the query has ended", SOON, || refusal(&mut twin).is_none());
 
     assert_eq!(
-        twin.get(&format!("{}zz", znodefs::history::PREFIX)).err(),
+        twin.get(&format!("{}zz", znodefs_common::history::PREFIX)).err(),
         Some(ErrorCode::BadArguments)
     );
     let forged = Query::Logins(vec![Ticket { session: admin.session_id, ..Ticket::default() }]);

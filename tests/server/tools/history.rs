@@ -7,8 +7,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::Value;
 use znodefs::Zxid;
-use znodefs::timestamp::format_time;
 use znodefs::wire::{MultiOp, Request};
+use znodefs_common::timestamp::format_time;
 use znodefs_tests::{
     Directory, Ensemble, Feature, Mount, Production, Ran, Random, Server, Shell, SmallDisk,
 };

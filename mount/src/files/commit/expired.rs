@@ -5,10 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use znodefs::client::Operations;
-use znodefs::wire::request::CreateRequest;
-use znodefs::wire::role::rule;
-use znodefs::{Acl, CreateMode};
+use znodefs_client::Operations;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::files::open_file::Commit;
 use znodefs_mount_core::files::open_file::usage::Usage;
@@ -17,6 +14,9 @@ use znodefs_mount_core::locks::registry::Fence;
 use znodefs_mount_core::metadata::permission::is_masked;
 use znodefs_mount_core::metadata::{Created, Metadata};
 use znodefs_mount_core::znode::Znode;
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::role::rule;
+use znodefs_wire::{Acl, CreateMode};
 
 use super::{Committer, gone};
 use crate::failure::Result;

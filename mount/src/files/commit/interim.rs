@@ -2,15 +2,15 @@
 //! other mounts report no close.
 
 use bytes::Bytes;
-use znodefs::ErrorCode::{InvalidAcl, NoAuth, NoNode};
-use znodefs::client::Operations;
-use znodefs::{Acl, Stat};
+use znodefs_client::Operations;
 use znodefs_mount_core::files::changes::Changes;
 use znodefs_mount_core::files::open_file::stream::InDoubtAppend;
 use znodefs_mount_core::files::open_file::{Commit, Value};
 use znodefs_mount_core::metadata::interim::Interim;
 use znodefs_mount_core::metadata::{Metadata, staying_closed};
 use znodefs_mount_core::znode::Content;
+use znodefs_wire::ErrorCode::{InvalidAcl, NoAuth, NoNode};
+use znodefs_wire::{Acl, Stat};
 
 use super::Committer;
 use crate::failure::{Failure, Result, Unless};

@@ -7,11 +7,11 @@
 
 use bytes::Bytes;
 use fuser::Errno;
-use znodefs::ErrorCode::NoAuth;
-use znodefs::Stat;
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::files::open_file::{ClosedAt, Commit, Value};
 use znodefs_mount_core::znode::Content;
+use znodefs_wire::ErrorCode::NoAuth;
+use znodefs_wire::Stat;
 
 use super::Committer;
 use crate::failure::{Failure, Result, Unless};

@@ -2,10 +2,10 @@
 //! leftover mark is harmless. So if "new file" is the only mark, the request is sent only by mounts
 //! with credentials, whose users audit ACLs.
 
-use znodefs::Permissions;
 use znodefs_mount_core::files::open_file::Commit;
 use znodefs_mount_core::metadata::Metadata;
 use znodefs_mount_core::znode::{Content, Znode};
+use znodefs_wire::Permissions;
 
 use super::{CommitKind, Committer};
 use crate::failure::Result;

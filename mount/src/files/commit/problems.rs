@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fuser::Errno;
-use znodefs::mount_request::is_temporary;
+use znodefs_common::mount_request::is_temporary;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::files::open_file::Commit;
 use znodefs_mount_core::files::policy::Trigger;

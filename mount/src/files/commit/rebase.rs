@@ -1,9 +1,9 @@
 //! Adapts a commit to a file that has been renamed. A rename moves the value to another znode, so
 //! the version that the handle has read no longer applies.
 
-use znodefs::ErrorCode::NoAuth;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::files::open_file::{Commit, Value};
+use znodefs_wire::ErrorCode::NoAuth;
 
 use super::Committer;
 use crate::failure::{Result, Unless};

@@ -3,12 +3,12 @@
 
 use bytes::Bytes;
 use fuser::Errno;
-use znodefs::client::Operations;
-use znodefs::{ErrorCode, Permissions};
+use znodefs_client::Operations;
 use znodefs_mount_core::files::changes::Changes;
 use znodefs_mount_core::files::open_file::{Commit, Value};
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::znode::Content;
+use znodefs_wire::{ErrorCode, Permissions};
 
 use super::{CommitKind, Committer};
 use crate::failure::{Failure, Result, Unless};

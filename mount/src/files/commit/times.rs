@@ -5,13 +5,13 @@
 
 use fuser::Errno;
 use futures_util::future::join;
-use znodefs::Stat;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::files::open_file::Commit;
 use znodefs_mount_core::kernel::{Forget, InodeNo};
 use znodefs_mount_core::metadata::{Metadata, Times, staying_closed};
 use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::{Content, Shape, Znode};
+use znodefs_wire::Stat;
 
 use super::{CommitKind, Committer};
 use crate::failure::Result;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use fuser::Errno;
 use futures_util::future::{join, join_all};
 use tokio::sync::MutexGuard;
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::cache::{Inode, Moment};
 use znodefs_mount_core::files::open_file::Commit;
 use znodefs_mount_core::files::policy::ErrorRecipient;

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::cache::inode_table::InodeTable;
 use znodefs_mount_core::kernel::InodeNo;

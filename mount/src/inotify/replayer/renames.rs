@@ -1,9 +1,8 @@
 //! Replays a remote rename, after looking up the directories that lead to its target.
 
 use nix::errno::Errno;
-use znodefs::client::Operations;
-use znodefs::subtree::ancestry;
-use znodefs::{ErrorCode, Zxid};
+use znodefs_client::Operations;
+use znodefs_common::subtree::ancestry;
 use znodefs_mount_core::events::echo::ZnodeChangeKind;
 use znodefs_mount_core::events::remote_changes::ChangeNo;
 use znodefs_mount_core::events::rename_detector::Rename;
@@ -14,6 +13,7 @@ use znodefs_mount_core::replay::intents::OUTSIDE;
 use znodefs_mount_core::replay::plan::{self, RenamePlan};
 use znodefs_mount_core::replay::policy::{Step, decide};
 use znodefs_mount_core::replay::progress::{self, ATTEMPTS_MAX};
+use znodefs_wire::{ErrorCode, Zxid};
 
 use super::{RETRY_PAUSE, Replayer};
 use crate::failure::{Attempt, Result, Unless};

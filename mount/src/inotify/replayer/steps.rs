@@ -1,7 +1,7 @@
 //! Replays one change through the helper, and handles the steps that the kernel rejects.
 
 use nix::errno::Errno;
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::replay::case::Case;
 use znodefs_mount_core::replay::intents::{Intent, OUTSIDE, ReplayStep};
 use znodefs_mount_core::replay::plan;

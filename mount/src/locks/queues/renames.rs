@@ -10,9 +10,9 @@
 //! others until it finishes. It also stays in a queue in which others were already waiting before
 //! the rename, because they are waiting for the same file.
 
-use znodefs::program::handover::HANDOVER_DELAY;
-use znodefs::{Zxid, path};
+use znodefs_common::program::handover::HANDOVER_DELAY;
 use znodefs_mount_core::locks::table::{FirstName, is_in};
+use znodefs_wire::{Zxid, path};
 
 use super::*;
 use crate::tree::NO_WATCH;

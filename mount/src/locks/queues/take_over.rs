@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
-use znodefs::client::{Error, Operations};
-use znodefs::recipe::LockTicket;
-use znodefs::recipe::contender::Contender;
-use znodefs::{SessionId, path};
+use znodefs_client::recipe::LockTicket;
+use znodefs_client::recipe::contender::Contender;
+use znodefs_client::{Error, Operations};
 use znodefs_mount_core::kernel::RequestId;
 use znodefs_mount_core::locks::table::LockTable;
 use znodefs_mount_core::naming::OWN_ZNODE;
+use znodefs_wire::{SessionId, path};
 
 use super::{LockRequest, Queues, UNKNOWN_HOLDER};
 use crate::caller::Caller;

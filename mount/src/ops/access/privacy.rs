@@ -5,13 +5,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use znodefs::ErrorCode::{NoAuth, NoNode};
-use znodefs::metadata::is_closed_by_default;
-use znodefs::wire::role::rule;
-use znodefs::{Acl, path};
+use znodefs_file_view::metadata::is_closed_by_default;
 use znodefs_mount_core::limit::Limit;
 use znodefs_mount_core::metadata::{CLOSED_MODE, Metadata};
 use znodefs_mount_core::rename::MovedZnode;
+use znodefs_wire::ErrorCode::{NoAuth, NoNode};
+use znodefs_wire::role::rule;
+use znodefs_wire::{Acl, path};
 
 use crate::failure::{Result, Unless};
 use crate::ops::Filesystem;

@@ -18,11 +18,11 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use fuser::{Errno, FileType};
-use znodefs::{ErrorCode, path};
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::locks::registry::{Lock, LockId};
 use znodefs_mount_core::naming::{self, FileName};
 use znodefs_mount_core::znode::Shape;
+use znodefs_wire::{ErrorCode, path};
 
 use super::{is_area, takes_lock};
 use crate::cache::recent::Act;

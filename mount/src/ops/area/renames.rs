@@ -4,8 +4,7 @@
 //! area, a file without a PID becomes persistent when a program renames it or takes a file lock on
 //! it.
 
-use znodefs::client::Operations;
-use znodefs::{SessionId, Stat};
+use znodefs_client::Operations;
 use znodefs_mount_core::cache::{Dentry, Inode};
 use znodefs_mount_core::kernel::{InodeNo, ThreadId};
 use znodefs_mount_core::locks::registry::Lock;
@@ -13,6 +12,7 @@ use znodefs_mount_core::metadata::{Expiry, Metadata};
 use znodefs_mount_core::naming::suffix::Suffix;
 use znodefs_mount_core::rename::MovedZnode;
 use znodefs_mount_core::znode::Znode;
+use znodefs_wire::{SessionId, Stat};
 
 use super::{is_area, note_value, possible_lock};
 use crate::failure::Result;

@@ -1,10 +1,10 @@
 //! Changes the metadata in a znode's ACL, conditional on the ACL version that the mount has read.
 
 use fuser::Errno;
-use znodefs::Acl;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::metadata::{Metadata, staying_closed};
 use znodefs_mount_core::znode::{Shape, Znode};
+use znodefs_wire::Acl;
 
 use crate::failure::{Result, require};
 use crate::ops::Filesystem;

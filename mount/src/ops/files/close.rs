@@ -5,7 +5,7 @@ pub(crate) mod hard;
 
 use std::sync::Arc;
 
-use znodefs::recipe::LockTicket;
+use znodefs_client::recipe::LockTicket;
 use znodefs_mount_core::files::policy::Trigger;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_PROCESS, ThreadId};
 use znodefs_mount_core::locks::registry::{Lock, LockKind};

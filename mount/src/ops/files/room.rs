@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use fuser::Errno;
 use futures_util::future::join_all;
-use znodefs::path;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::files::open_file::OpenFile;
+use znodefs_wire::path;
 
 use crate::files::FileHandle;
 use crate::ops::Filesystem;

@@ -8,9 +8,9 @@
 
 use std::ffi::OsStr;
 
-use znodefs::path;
 use znodefs_mount_core::kernel::{InodeNo, ThreadId};
 use znodefs_mount_core::locks::registry::Lock;
+use znodefs_wire::path;
 
 use crate::caller::Caller;
 use crate::caller::processes::{Processes, inspect};

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use znodefs::path;
-use znodefs::wire::{EventType, WatchedEvent};
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::naming;
+use znodefs_wire::{EventType, WatchedEvent, path};
 
 use crate::ops::Filesystem;
 

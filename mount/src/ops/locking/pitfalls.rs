@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use fuser::Errno;
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo, ThreadId};
 
 use crate::caller::Caller;

@@ -1,21 +1,21 @@
-//! `IOCTL`: answers the requests of `znode fs`, which [`znodefs::mount_request`] defines. Any user
+//! `IOCTL`: answers the requests of `znode fs`, which [`znodefs_common::mount_request`] defines. Any user
 //! who can open a file may send them, so each answer respects that user's permissions.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use fuser::Errno;
-use znodefs::ErrorCode::{NoAuth, NoNode};
-use znodefs::claims::{self, Claim, LockKind};
-use znodefs::client::Operations;
-use znodefs::mount_request::{Answer, Question, Request};
-use znodefs::path;
-use znodefs::recipe::subtree::{WINDOW, ancestry};
+use znodefs_client::Operations;
+use znodefs_client::recipe::subtree::{WINDOW, ancestry};
+use znodefs_common::claims::{self, Claim, LockKind};
+use znodefs_common::mount_request::{Answer, Question, Request};
 use znodefs_mount_core::cache::ROOT;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo};
 use znodefs_mount_core::locks::registry;
 use znodefs_mount_core::naming::file_name;
 use znodefs_mount_core::znode::Shape;
+use znodefs_wire::ErrorCode::{NoAuth, NoNode};
+use znodefs_wire::path;
 
 use crate::caller::Caller;
 use crate::caller::processes::inspect_thread;

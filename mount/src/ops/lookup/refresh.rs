@@ -1,8 +1,8 @@
 //! Checks that an inode has not been renamed or removed since a system call began to change it.
 
-use znodefs::ErrorCode::NoAuth;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::kernel::InodeNo;
+use znodefs_wire::ErrorCode::NoAuth;
 
 use super::update_inode;
 use crate::failure::{Failure, Result, Unless};

@@ -3,12 +3,12 @@
 use std::ffi::OsStr;
 
 use fuser::Errno;
-use znodefs::{ErrorCode, path};
 use znodefs_mount_core::cache::{Dentry, Inode};
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::naming::suffix::Suffix;
 use znodefs_mount_core::naming::{self, FileName};
 use znodefs_mount_core::znode::{Shape, Znode};
+use znodefs_wire::{ErrorCode, path};
 
 use super::{LookupReply, entry, settled_znode};
 use crate::cache::recent::Act;

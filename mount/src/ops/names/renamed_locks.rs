@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::RwLock;
-use znodefs::client::Operations;
-use znodefs::escape;
+use znodefs_client::{Operations, escape};
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::locks::registry::{LockId, LockKind};
 use znodefs_mount_core::locks::table::{FirstName, LockKey};

@@ -3,12 +3,12 @@
 use std::ffi::OsStr;
 
 use fuser::Errno;
-use znodefs::{ErrorCode, Stat, path};
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::naming::{self, FileName};
 use znodefs_mount_core::rename::MovedZnode;
 use znodefs_mount_core::view::absence::Proof;
 use znodefs_mount_core::znode::{Shape, Znode};
+use znodefs_wire::{ErrorCode, Stat, path};
 
 use super::name::Name;
 use super::{RenameKind, numbers};

@@ -48,7 +48,7 @@ pub(super) async fn try_move(
         None => {
             require(to.shown != DATA, Errno::ENOENT)?;
             let file = [MovedZnode {
-                stat: znodefs::Stat { num_children: 0, ..source.stat },
+                stat: znodefs_wire::Stat { num_children: 0, ..source.stat },
                 ..source.clone()
             }];
             let mut operations =

@@ -1,12 +1,12 @@
 //! `RENAME_EXCHANGE` of two files or two links.
 
 use fuser::Errno;
-use znodefs::SessionId;
 use znodefs_mount_core::rename::{
     MovedZnode, NewStats, RenameOperation, exchange_files, move_subtree, new_acls,
 };
 use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::{Shape, Znode};
+use znodefs_wire::SessionId;
 
 use super::commit::raise_barriers;
 use super::name::Name;

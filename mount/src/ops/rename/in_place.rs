@@ -2,7 +2,6 @@
 //! name. The inode and the open files remain.
 
 use fuser::Errno;
-use znodefs::{ErrorCode, SessionId};
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::kernel::{InodeNo, ThreadId};
 use znodefs_mount_core::metadata::{Expiry, Metadata};
@@ -10,6 +9,7 @@ use znodefs_mount_core::naming::{self, FileName};
 use znodefs_mount_core::rename::{move_subtree, new_acls};
 use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::Shape;
+use znodefs_wire::{ErrorCode, SessionId};
 
 use super::commit::raise_barriers;
 use super::name::Name;
@@ -57,7 +57,7 @@ async fn recreate(
     expiry: Option<Expiry>,
 ) -> Result<()> {
     let directory = fs.cache.directory(file.parent)?;
-    let place = Name::new(&directory, (*file.name).as_ref(), znodefs::path::name(&file.path));
+    let place = Name::new(&directory, (*file.name).as_ref(), znodefs_wire::path::name(&file.path));
     for _ in 0..super::ATTEMPTS_MAX {
         if try_recreate(fs, thread, file, &place, expiry)
             .await

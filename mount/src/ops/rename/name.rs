@@ -3,15 +3,15 @@
 use std::ffi::OsStr;
 
 use fuser::Errno;
-use znodefs::path;
-use znodefs::recipe::lock_directory::is_lock_directory;
-use znodefs::wire::role::rule;
+use znodefs_client::recipe::lock_directory::is_lock_directory;
 use znodefs_mount_core::cache::{Dentry, Inode};
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::naming::FileName;
 use znodefs_mount_core::naming::suffix::Suffix;
 use znodefs_mount_core::rename::MovedZnode;
 use znodefs_mount_core::znode::{Content, Shape, Znode};
+use znodefs_wire::path;
+use znodefs_wire::role::rule;
 
 use super::RenameKind;
 use crate::failure::{Attempt, Result, require};

@@ -4,13 +4,13 @@
 use std::ffi::OsStr;
 
 use fuser::Errno;
-use znodefs::ErrorCode::{NoAuth, NoNode};
-use znodefs::client::Operations;
-use znodefs::path;
+use znodefs_client::Operations;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::metadata::Metadata;
 use znodefs_mount_core::naming::{self, FileName};
 use znodefs_mount_core::znode::Znode;
+use znodefs_wire::ErrorCode::{NoAuth, NoNode};
+use znodefs_wire::path;
 
 use crate::failure::{Failure, Result, Unless};
 use crate::ops::Filesystem;

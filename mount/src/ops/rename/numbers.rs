@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 
-use znodefs::{Acl, path};
 use znodefs_mount_core::cache::Dentry;
 use znodefs_mount_core::cache::inode_table::{InodeTable, number_to_store};
 use znodefs_mount_core::kernel::InodeNo;
@@ -10,6 +9,7 @@ use znodefs_mount_core::metadata::Metadata;
 use znodefs_mount_core::naming;
 use znodefs_mount_core::rename::MovedZnode;
 use znodefs_mount_core::znode::Znode;
+use znodefs_wire::{Acl, path};
 
 use super::name::Name;
 

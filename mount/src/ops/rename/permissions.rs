@@ -2,12 +2,12 @@
 //! target's mode or owner changes, the target is deleted and recreated. Where that is impossible,
 //! the target's ACL is restricted before the rename, and set to its final value afterwards.
 
-use znodefs::wire::role::rule;
-use znodefs::{Acl, Permissions};
 use znodefs_mount_core::metadata::Metadata;
 use znodefs_mount_core::metadata::permission::is_masked;
 use znodefs_mount_core::rename::MovedZnode;
 use znodefs_mount_core::znode::Znode;
+use znodefs_wire::role::rule;
+use znodefs_wire::{Acl, Permissions};
 
 use super::name::Name;
 use crate::failure::{Attempt, Result};

@@ -2,14 +2,14 @@
 //! the servers may apply them. No I/O.
 
 use fuser::Errno;
-use znodefs::Stat;
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::metadata::permission::is_masked;
 use znodefs_mount_core::metadata::{Metadata, nanoseconds};
 use znodefs_mount_core::rename::{
     MovedZnode, NotAtomic, RenameOperation, Renamer, move_subtree, new_acls, replace_file,
 };
 use znodefs_mount_core::znode::{Shape, Znode};
+use znodefs_wire::Stat;
 
 use super::check::Operands;
 use super::name::Name;

@@ -2,12 +2,12 @@
 //! metadata that the multi could not set. The rename has already succeeded, so errors here do not
 //! fail it.
 
-use znodefs::Stat;
 use znodefs_mount_core::cache::Moment;
 use znodefs_mount_core::metadata::{nanoseconds, natural_time};
 use znodefs_mount_core::rename::{MovedZnode, NewStats, new_acls};
 use znodefs_mount_core::view::calls::Outcome;
 use znodefs_mount_core::znode::{Content, Znode};
+use znodefs_wire::Stat;
 
 use super::commit::inodes_at;
 use super::name::Name;

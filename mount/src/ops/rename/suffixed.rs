@@ -2,14 +2,14 @@
 //! after ZooKeeper's `create`, whereas a copy would be empty at first.
 
 use fuser::Errno;
-use znodefs::wire::request::CreateRequest;
-use znodefs::{Acl, ErrorCode, Stat, path};
 use znodefs_mount_core::cache::{Dentry, Moment};
 use znodefs_mount_core::metadata::{Created, Expiry, Metadata};
 use znodefs_mount_core::naming;
 use znodefs_mount_core::naming::suffix::Suffix;
 use znodefs_mount_core::rename::{MovedZnode, move_subtree, new_acls};
 use znodefs_mount_core::znode::{Shape, Znode};
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::{Acl, ErrorCode, Stat, path};
 
 use super::RenameKind;
 use super::commit::raise_barriers;

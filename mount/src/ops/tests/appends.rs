@@ -1,6 +1,6 @@
 //! Appends while connections are lost or slow.
 
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 use znodefs_mount_core::metadata::Metadata;
 
 use super::*;

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use znodefs::Zxid;
-use znodefs::wire::filter::{Description, EventDetail};
-use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 use znodefs_mount_core::events::announced::{AnnouncedKind, Child};
 use znodefs_mount_core::events::remote_changes::ReplayBatch;
 use znodefs_mount_core::view::ViewInput;
 use znodefs_mount_core::view::tasks::{Task, TaskCapacity};
+use znodefs_wire::filter::{Description, EventDetail};
+use znodefs_wire::{EventType, KeeperState, WatchedEvent, Zxid};
 
 use super::*;
 use crate::tree::Service;
@@ -249,7 +248,7 @@ async fn a_directory_is_not_opened_between_its_removal_and_the_end_of_rmdir() {
     let (mount, filesystem) = announcing().await;
     let (path, request_id) = ("/d/directory", 1);
     let inode = mount.inode(path).await;
-    let request = &znodefs::wire::Request::Delete { path, version: -1 };
+    let request = &znodefs_wire::Request::Delete { path, version: -1 };
     filesystem.cache.lock().step(ViewInput::Submitted { request_id, request });
     mount.tree.delete(path);
     change_elsewhere(&mount, &filesystem, path, EventType::NodeDeleted);

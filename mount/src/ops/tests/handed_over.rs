@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use znodefs::recipe::LockMode;
+use znodefs_client::recipe::LockMode;
 
 use super::comparison::Recorder;
 use super::*;

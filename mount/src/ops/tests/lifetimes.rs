@@ -1,8 +1,8 @@
 //! Znodes that end with an open file or a process, with concurrent changes by other clients.
 
-use znodefs::recipe::LockMode;
-use znodefs::{CreateMode, OpCode};
+use znodefs_client::recipe::LockMode;
 use znodefs_mount_core::znode::OwnZnode;
+use znodefs_wire::{CreateMode, OpCode};
 
 use super::*;
 

@@ -1,8 +1,8 @@
 //! Locks whose requests fail, whose session ends, or whose removal races with other calls.
 
-use znodefs::recipe::LockMode;
-use znodefs::wire::Request;
-use znodefs::wire::request::CreateRequest;
+use znodefs_client::recipe::LockMode;
+use znodefs_wire::Request;
+use znodefs_wire::request::CreateRequest;
 
 use super::*;
 use crate::ops::lock_znode::end_with;
@@ -68,7 +68,7 @@ async fn locks_stay_unverified_until_the_servers_have_answered_for_them() {
     lock(&mount, file, LockMode::Exclusive).await.unwrap();
     tokio::task::yield_now().await;
     fs.tree.note_missed_events();
-    mount.tree.reject(OpCode::Exists, znodefs::ErrorCode::ThrottledOp);
+    mount.tree.reject(OpCode::Exists, znodefs_wire::ErrorCode::ThrottledOp);
     assert_eq!(fs.locks.verify().await.unwrap_err().errno(), Errno::EAGAIN);
     mount.tree.take_log();
     mount.tree.lose_request(OpCode::Exists);
@@ -178,7 +178,7 @@ fn take_in_area(tree: &TestTree) {
 async fn the_removal_of_an_ended_lock_spares_the_next_holder() {
     for is_rename in [false, true] {
         let mount = Mount::new();
-        let area = znodefs::metadata::as_lock_area(&Acl::open(), &Default::default());
+        let area = znodefs_file_view::metadata::as_lock_area(&Acl::open(), &Default::default());
         mount.tree.create_with("/run", None, CreateMode::Persistent, area);
         take_in_area(&mount.tree);
         let name = mount.place("/run/l").await;
@@ -206,7 +206,7 @@ async fn the_removal_of_an_ended_lock_spares_the_next_holder() {
 async fn a_miss_that_only_the_kernel_sees_is_not_a_cleanup() {
     for (misses, expected) in [(1, Err(Errno::ESTALE)), (2, Ok(()))] {
         let mount = Mount::new();
-        let acl = znodefs::metadata::as_lock_area(&Acl::open(), &Default::default());
+        let acl = znodefs_file_view::metadata::as_lock_area(&Acl::open(), &Default::default());
         mount.tree.create_with("/run", None, CreateMode::Persistent, acl);
         let (fs, area) = (&mount.filesystem, mount.inode("/run").await);
         let holder = Caller { thread: ThreadId::main_of(std::process::id()), ..ROOT_USER };

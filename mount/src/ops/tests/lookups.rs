@@ -1,6 +1,6 @@
 //! Lookups while other clients change what is looked up.
 
-use znodefs::client::SessionState;
+use znodefs_client::SessionState;
 
 use super::*;
 use crate::ops::cacheable;

@@ -173,7 +173,7 @@ async fn a_long_value_survives_many_lost_requests() {
 #[tokio::test]
 async fn a_rename_takes_a_lock_in_an_area_without_its_reply() {
     let mount = Mount::new();
-    let area = znodefs::metadata::as_lock_area(&Acl::open(), &Default::default());
+    let area = znodefs_file_view::metadata::as_lock_area(&Acl::open(), &Default::default());
     mount.tree.create_with("/run", None, CreateMode::Persistent, area);
     mount.mkdir("/run/new").await.unwrap();
     lose(&mount, OpCode::Multi, true, |_| {});

@@ -1,7 +1,7 @@
 //! Open files and directories whose znode is deleted, whose session ends, or whose caller exits.
 
-use znodefs::ErrorCode;
 use znodefs_mount_core::view::calls::Outcome;
+use znodefs_wire::ErrorCode;
 
 use super::comparison::Recorder;
 use super::*;
@@ -156,7 +156,7 @@ async fn a_retried_open_that_cannot_prepare_itself_still_finds_the_new_file() {
 async fn a_timed_commit_under_a_lock_does_not_overwrite_another_clients_value() {
     let mount = Mount::new();
     let file @ (_, handle) = super::locks::open(&mount).await;
-    super::locks::lock(&mount, file, znodefs::recipe::LockMode::Exclusive).await.unwrap();
+    super::locks::lock(&mount, file, znodefs_client::recipe::LockMode::Exclusive).await.unwrap();
     assert_eq!(mount.read(handle, 0).await, "");
     let (sender, changed) = tokio::sync::oneshot::channel();
     mount.tree.before(OpCode::GetAcl, move |tree| {

@@ -56,7 +56,7 @@ async fn nometadata_leaves_acls_alone() {
 
 #[tokio::test]
 async fn chmod_of_a_directory_closes_a_file_whose_acl_changes_meanwhile() {
-    let identities = [("digest", "me:h"), (znodefs::wire::role::SCHEME, "writer")];
+    let identities = [("digest", "me:h"), (znodefs_wire::role::SCHEME, "writer")];
     let identities = identities.map(|(scheme, id)| (scheme.into(), id.into()));
     let mount = Mount::with(|options| options.identities = identities.into());
     mount.tree.create("/d", None);
@@ -98,7 +98,7 @@ async fn the_creator_of_a_read_only_file_writes_it_unless_its_acl_changes() {
             mount.tree.time_out(OpCode::SetAcl);
             (Ok(()), Some("x"))
         } else {
-            mount.tree.reject(OpCode::SetAcl, znodefs::ErrorCode::BadVersion);
+            mount.tree.reject(OpCode::SetAcl, znodefs_wire::ErrorCode::BadVersion);
             (Err(Errno::EACCES), Some(""))
         };
         let synced = mount.filesystem.fsync(handle).await;

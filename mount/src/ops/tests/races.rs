@@ -53,7 +53,7 @@ async fn the_time_of_a_failed_copy_does_not_reach_another_file() {
 async fn the_time_of_a_rejected_copy_does_not_reach_the_next_value() {
     let mount = Mount::new();
     let handle = begin_a_copy(&mount).await;
-    mount.tree.reject(OpCode::SetData, znodefs::ErrorCode::QuotaExceeded);
+    mount.tree.reject(OpCode::SetData, znodefs_wire::ErrorCode::QuotaExceeded);
     assert_eq!(mount.close(handle).await, Err(Errno::EDQUOT));
     // The other client's value gets the version that the rejected copy would have written.
     mount.tree.set("/f", "other");

@@ -1,7 +1,7 @@
 //! Files that are created or become read-only while they are being written, and files without any
 //! permissions.
 
-use znodefs::OpCode;
+use znodefs_wire::OpCode;
 
 use super::*;
 

@@ -2,11 +2,11 @@
 //! the helper runs the steps.
 
 use parking_lot::Mutex;
-use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 use znodefs_mount_core::cache::Dentry;
 use znodefs_mount_core::replay::intents::Busy;
 use znodefs_mount_core::view::ViewInput;
 use znodefs_mount_core::znode::Shape;
+use znodefs_wire::{EventType, KeeperState, WatchedEvent};
 
 use super::comparison::{Recorder, announcing, miss, next_batch};
 use super::*;

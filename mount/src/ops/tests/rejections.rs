@@ -1,6 +1,6 @@
 //! Servers that reject a request.
 
-use znodefs::ErrorCode;
+use znodefs_wire::ErrorCode;
 
 use super::*;
 
@@ -136,7 +136,7 @@ async fn a_failure_of_the_client_has_its_errno() {
     for (error, errno) in [
         (Error::AuthFailed { scheme }, Errno::EACCES),
         (Error::MissingChroot { chroot, servers }, Errno::ENOENT),
-        (znodefs::path::validate("relative").unwrap_err().into(), Errno::EINVAL),
+        (znodefs_wire::path::validate("relative").unwrap_err().into(), Errno::EINVAL),
         (code(ErrorCode::NodeExists), Errno::EEXIST),
         (code(ErrorCode::NotEmpty), Errno::ENOTEMPTY),
     ] {

@@ -1,9 +1,9 @@
 //! Another client renames what a program here uses.
 
 use futures_util::FutureExt;
-use znodefs::client::{Operations, SessionState};
-use znodefs::wire::request::CreateRequest;
-use znodefs::wire::{EventType, Request};
+use znodefs_client::{Operations, SessionState};
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::{EventType, Request};
 
 use super::comparison::{Recorder, announcing, announcing_on, change_elsewhere, miss, next_batch};
 use super::*;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use znodefs::connection::IdentityFiles;
+use znodefs_common::connection::IdentityFiles;
 
 use crate::options::MountOptions;
 pub(super) use table::help;

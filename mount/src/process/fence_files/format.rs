@@ -140,7 +140,7 @@ impl LockKind {
                 registry::LockKind::Znode(registry::LockZnode {
                     job: None,
                     requested,
-                    czxid: czxid.map(znodefs::Zxid),
+                    czxid: czxid.map(znodefs_wire::Zxid),
                     process: process.map(Process::load),
                     is_directory,
                     is_link: None,

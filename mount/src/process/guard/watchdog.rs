@@ -11,7 +11,7 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getppid};
-use znodefs::program::service_manager;
+use znodefs_common::program::service_manager;
 
 use crate::process::kernel_mount::MountIdentity;
 

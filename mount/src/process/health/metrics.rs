@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use znodefs::client::Client;
-use znodefs::program::metrics;
-use znodefs::tls::certificate;
+use znodefs_client::Client;
+use znodefs_client::tls::certificate;
+use znodefs_common::program::metrics;
 
 use crate::fuse::Served;
 use crate::process::plan::MountPlan;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
-use znodefs::SessionId;
-use znodefs::client::{Client, SessionState};
-use znodefs::mount_report::MountReport;
-use znodefs::tls::ClientTls;
+use znodefs_client::tls::ClientTls;
+use znodefs_client::{Client, SessionState};
+use znodefs_common::mount_report::MountReport;
+use znodefs_wire::SessionId;
 
 use super::Heartbeat;
 use crate::fuse::problems;

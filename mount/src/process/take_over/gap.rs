@@ -5,12 +5,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use znodefs::Zxid;
-use znodefs::client::{Delivery, FilterNews, SessionState, Sink};
-use znodefs::wire::WatchedEvent;
-use znodefs::wire::filter::{Description, EventDetail};
+use znodefs_client::{Delivery, FilterNews, SessionState, Sink};
 use znodefs_mount_core::events::echo::{ZnodeChange, ZnodeChangeKind};
 use znodefs_mount_core::events::rename_detector::{Detected, RenameDetector};
+use znodefs_wire::filter::{Description, EventDetail};
+use znodefs_wire::{WatchedEvent, Zxid};
 
 use crate::fuse::session::{EventPosition, EventStream, RootEvents};
 use crate::kernel::mutex::{Mutex, order};

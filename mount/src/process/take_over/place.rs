@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use anyhow::{Result, bail};
-use znodefs::program::mount_table::MountEntry;
+use znodefs_common::program::mount_table::MountEntry;
 use znodefs_mount_core::kernel::RawPid;
 
 use crate::caller::mounts::{mounts_at, mounts_of};

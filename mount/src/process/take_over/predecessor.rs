@@ -12,7 +12,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
-use znodefs::client::{Client, ConnectString, Operations, SessionState};
+use znodefs_client::{Client, ConnectString, Operations, SessionState};
 use znodefs_mount_core::state::shared;
 
 use super::{Fixed, Handover, Identities, Offer, VERSION};

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use znodefs::Zxid;
-use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Error, Operations};
-use znodefs::wire::{AddWatchMode, Request, WatchedEvent};
+use znodefs_client::{Client, ClientOptions, ConnectString, Delivery, Error, Operations};
+use znodefs_wire::{AddWatchMode, Request, WatchedEvent, Zxid};
 
 use super::Offer;
 use super::gap::Recording;

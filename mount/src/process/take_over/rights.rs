@@ -2,10 +2,9 @@
 //! accept any `digest` password, so a mistyped password shows up only as missing permissions.
 
 use anyhow::{Context, Result, bail};
-use znodefs::ErrorCode;
-use znodefs::client::{Client, Operations};
-use znodefs::wire::{Request, Response};
+use znodefs_client::{Client, Operations};
 use znodefs_mount_core::naming::MARKER_PREFIX;
+use znodefs_wire::{ErrorCode, Request, Response};
 
 use super::probe::ProbeSession;
 use crate::process::session::UNREADABLE_ROOT;

@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use nix::unistd::{Gid, Uid, geteuid, setgroups, setresgid, setresuid};
 use tokio::time::{Instant, sleep, timeout_at};
-use znodefs::client::{Client, ConnectString};
-use znodefs::program::mount_table::MountEntry;
-use znodefs::{SessionId, Zxid};
+use znodefs_client::{Client, ConnectString};
+use znodefs_common::program::mount_table::MountEntry;
 use znodefs_mount_core::state::shared;
+use znodefs_wire::{SessionId, Zxid};
 
 use super::gap::{Backlog, Gap, Recording};
 use super::predecessor::ServingMount;

@@ -1,8 +1,7 @@
 //! Tests of the watch events that a successor records during a take-over.
 
-use znodefs::Zxid;
-use znodefs::client::{Delivery, SessionState};
-use znodefs::wire::{EventType, KeeperState, WatchedEvent};
+use znodefs_client::{Delivery, SessionState};
+use znodefs_wire::{EventType, KeeperState, WatchedEvent, Zxid};
 
 use super::gap::Recording;
 use crate::fuse::session::EventPosition;

@@ -3,12 +3,11 @@
 //! znode. When the mount takes a lock, it deletes the names of its locks that have ended. The names
 //! are only informational, so no call waits for one to be stored, or fails if it cannot be.
 
-use znodefs::client::Operations;
-use znodefs::metadata::{HOLDER_ELSEWHERE, holder, holder_path};
-use znodefs::wire::Request;
-use znodefs::wire::request::CreateRequest;
-use znodefs::{Acl, CreateMode, Permissions, Zxid};
+use znodefs_client::Operations;
+use znodefs_file_view::metadata::{HOLDER_ELSEWHERE, holder, holder_path};
 use znodefs_mount_core::znode::Znode;
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::{Acl, CreateMode, Permissions, Request, Zxid};
 
 use crate::kernel::mutex::{Mutex, order};
 use crate::tree::{NO_WATCH, Tree};

@@ -2,11 +2,10 @@
 //! deletes the file.
 
 use fuser::Errno;
-use znodefs::client::{Error, Operations};
-use znodefs::wire::Request;
-use znodefs::wire::request::CreateRequest;
-use znodefs::{CreateMode, Stat, Zxid};
+use znodefs_client::{Error, Operations};
 use znodefs_mount_core::rename::MovedZnode;
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::{CreateMode, Request, Stat, Zxid};
 
 use super::{explain_ttl, unknown_outcome};
 use crate::failure::{Failure, Result};

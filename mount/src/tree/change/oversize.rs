@@ -11,10 +11,9 @@ use std::future::ready;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use znodefs::OpCode;
-use znodefs::client::Error;
-use znodefs::wire::{Encode, Request};
+use znodefs_client::Error;
 use znodefs_mount_core::naming::MARKER_PREFIX;
+use znodefs_wire::{Encode, OpCode, Request};
 
 use crate::kernel::mutex::Mutex;
 use crate::tree::{PendingReply, Tree};

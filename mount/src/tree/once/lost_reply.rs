@@ -1,7 +1,7 @@
 //! Finds out what became of a change after its call has given up waiting for the reply.
 
-use znodefs::Zxid;
-use znodefs::client::Operations;
+use znodefs_client::Operations;
+use znodefs_wire::Zxid;
 
 use super::{HOST, Marker};
 use crate::failure::{Failure, Result};

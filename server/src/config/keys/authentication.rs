@@ -1,7 +1,7 @@
 //! Parses the keys about the authentication of clients into the draft.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use znodefs::properties::Property;
+use znodefs_common::properties::Property;
 use znodefs_core::scheme::Scheme;
 
 use super::ConfigDraft;

@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use znodefs::properties::Property;
-use znodefs::wire::membership::{
+use znodefs_common::properties::Property;
+use znodefs_wire::membership::{
     GroupLines, HostPort, Member, MemberRole, ServerId, conflict, is_any_address, secure_address,
 };
 
@@ -148,7 +148,7 @@ impl ConfigDraft {
             authentication.enable("x509");
         }
         if self.client_tls.roles {
-            use znodefs::wire::role::{self, rule};
+            use znodefs_wire::role::{self, rule};
             for scheme in [role::SCHEME, rule::GROUP_SCHEME, rule::SCHEME] {
                 authentication.enable(scheme);
             }

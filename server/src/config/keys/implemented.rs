@@ -4,8 +4,8 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use znodefs::properties::Property;
-use znodefs::wire::membership::MemberRole;
+use znodefs_common::properties::Property;
+use znodefs_wire::membership::MemberRole;
 
 use super::values::ANY;
 use super::{ConfigDraft, NumberRange, Setting, SettingEffect, authentication};

@@ -4,7 +4,7 @@ mod settings_page;
 
 use std::collections::HashSet;
 
-use znodefs::properties::parse;
+use znodefs_common::properties::parse;
 use znodefs_core::zab::ServerId;
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use znodefs::properties::Property;
+use znodefs_common::properties::Property;
 
 use super::implemented::{boolean, text};
 use super::{ConfigDraft, Setting};

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use znodefs::properties;
+use znodefs_common::properties;
 
 use crate::config::{LoadedConfig, ServerConfig};
 

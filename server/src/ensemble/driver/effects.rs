@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tracing::{info, warn};
-use znodefs::{Epoch, Zxid};
 use znodefs_core::tree::SnapshotCursor;
 use znodefs_core::zab::{
     DiskTicket, Effect, Ensemble, LogEntry, LogRead, Notification, Packet, PeerConnectionId,
     RoleKind, ServerId,
 };
+use znodefs_wire::{Epoch, Zxid};
 
 use crate::ensemble::CoreResult;
 use crate::ensemble::disk::EpochKind;

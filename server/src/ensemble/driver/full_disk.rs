@@ -5,8 +5,8 @@
 //! A failed `fdatasync` is different: its effect is unknown, so the process exits.
 
 use tracing::{info, warn};
-use znodefs::Zxid;
 use znodefs_core::zab;
+use znodefs_wire::Zxid;
 
 use crate::ensemble::CoreResult;
 use crate::ensemble::driver::Driver;

@@ -9,7 +9,7 @@
 
 use std::ops::RangeInclusive;
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 /// The durations of `fdatasync`, in microseconds, at which the delay is used. A faster sync ends
 /// before a client could send its next write, and a slower one is a fault.

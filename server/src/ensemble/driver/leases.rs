@@ -1,8 +1,8 @@
 //! Passes events to the state machine of [leases](crate::ensemble::leases), and executes its effects.
 
 use tracing::warn;
-use znodefs::Epoch;
 use znodefs_core::zab::{Packet, PeerConnectionId, RoleKind};
+use znodefs_wire::Epoch;
 
 use super::Driver;
 use crate::ensemble::CoreResult;

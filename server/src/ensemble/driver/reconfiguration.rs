@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use tracing::{info, warn};
-use znodefs::Zxid;
-use znodefs::client::format_address;
-use znodefs::wire::membership::{HostPort, Member, member_lines};
+use znodefs_client::format_address;
 use znodefs_core::request_processor::EnsembleView;
 use znodefs_core::zab::{Ensemble, Notification, QuorumVerifier, RoleKind, ServerId};
+use znodefs_wire::Zxid;
+use znodefs_wire::membership::{HostPort, Member, member_lines};
 
 use super::Driver;
 use crate::config::client_tls::PortSecurity;

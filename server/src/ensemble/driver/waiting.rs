@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tracing::warn;
-use znodefs::client::answer::DISK_FULL;
+use znodefs_client::answer::DISK_FULL;
 use znodefs_core::zab::{ServerId, WaitingReason};
 
 use crate::ensemble::driver::Driver;

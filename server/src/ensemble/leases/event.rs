@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use znodefs::{Epoch, SessionId};
 use znodefs_core::zab::{QuorumVerifier, ServerId};
+use znodefs_wire::{Epoch, SessionId};
 
 use crate::link::message::{LeaseMessage, Renewal, Report};
 pub(in crate::ensemble) use crate::replica::Clients;

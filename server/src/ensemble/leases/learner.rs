@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use znodefs::SessionId;
 use znodefs_core::zab::ServerId;
+use znodefs_wire::SessionId;
 
 use super::{Clients, Effect, Route, Service};
 use crate::link::message::{Renewal, Report};

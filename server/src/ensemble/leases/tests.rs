@@ -7,9 +7,9 @@ mod rules;
 use std::sync::Arc;
 
 use hashbrown::HashMap;
-use znodefs::{SessionId, Zxid};
 use znodefs_core::session_tracker::SessionTracker;
 use znodefs_core::zab::{Ensemble, QuorumVerifier, ServerId};
+use znodefs_wire::{SessionId, Zxid};
 
 use super::*;
 use crate::link::message::{Renewal, Report};

@@ -16,12 +16,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use znodefs::{Epoch, SessionId, Zxid};
 use znodefs_core::codec::{self, CodecError};
 use znodefs_core::zab::{
     Ack, AckEpoch, DataState, Ensemble, LearnerInfo, LogEntry, Notification, Packet, PeerState,
     ServerId, SyncToken, Vote,
 };
+use znodefs_wire::{Epoch, SessionId, Zxid};
 
 use super::{ElectionMessage, LeaseMessage, Message, SharedIdentity};
 

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use znodefs::tls::Transport;
+use znodefs_client::tls::Transport;
 
 /// Clones share the connection. None holds the lock while it waits.
 #[derive(Clone)]

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Map, Value, json};
-use znodefs::client::answer::NOT_SERVING;
-use znodefs::client::format_address;
-use znodefs::wire::membership::{Member, member_lines};
-use znodefs::{SessionId, Zxid};
+use znodefs_client::answer::NOT_SERVING;
+use znodefs_client::format_address;
 use znodefs_core::zab::ServerId;
+use znodefs_wire::membership::{Member, member_lines};
+use znodefs_wire::{SessionId, Zxid};
 
 use crate::monitoring::four_letter_word as words;
 use crate::persistence::snapshot::parse_snapshot_name;
@@ -461,7 +461,7 @@ mod tests {
     fn the_replication_state_has_the_fields_of_zookeeper() {
         let line = "[::1]:2888:3888:participant;127.0.0.1:2181";
         let own = Member::parse(ServerId(2), line).unwrap();
-        let last_applied = Zxid::new(znodefs::Epoch(3), 7);
+        let last_applied = Zxid::new(znodefs_wire::Epoch(3), 7);
         let mut status =
             ReplicaStatus { role: ReplicaRole::Leader, serving: true, ..Default::default() };
         let found = zab_state(&status, ServerId(2), Some(&own), last_applied);

@@ -5,9 +5,9 @@ use std::fmt::Write;
 
 use hashbrown::HashMap;
 use tokio::sync::{mpsc, oneshot};
-use znodefs::SessionId;
-use znodefs::escape;
+use znodefs_client::escape;
 use znodefs_core::tree::DataWatch;
+use znodefs_wire::SessionId;
 
 use super::{java_date, long_part, short_line};
 use crate::shared::SharedState;

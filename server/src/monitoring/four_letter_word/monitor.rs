@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
-use znodefs::Zxid;
-use znodefs::program::metrics::{header, label, series};
+use znodefs_common::program::metrics::{header, label, series};
 use znodefs_core::zab::ServerId;
+use znodefs_wire::Zxid;
 
 use super::version;
 use crate::shared::SharedState;

@@ -2,10 +2,9 @@
 //! so the asking connection's task builds it while it holds no lock. The core thread has no part in it.
 
 use bytes::BytesMut;
-use znodefs::ErrorCode;
-use znodefs::path::clients::{self, Entry, Page};
-use znodefs::wire::Encode;
 use znodefs_core::txn::Identity;
+use znodefs_wire::path::clients::{self, Entry, Page};
+use znodefs_wire::{Encode, ErrorCode};
 
 use super::{ClientConnection, reserved_path};
 use crate::replica::local_request::watcher;

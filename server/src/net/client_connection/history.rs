@@ -1,9 +1,9 @@
-//! Passes a client's [history queries](znodefs::history) to a worker thread, and returns the
+//! Passes a client's [history queries](znodefs_common::history) to a worker thread, and returns the
 //! answers. A request waits until that thread produces a part of the answer, which it does several
 //! times a second.
 
-use znodefs::ErrorCode;
-use znodefs::history::{NEXT_PATH, PREFIX, Query};
+use znodefs_common::history::{NEXT_PATH, PREFIX, Query};
+use znodefs_wire::ErrorCode;
 
 use super::{ClientConnection, reserved_path};
 use crate::shared::connection::RawRequest;

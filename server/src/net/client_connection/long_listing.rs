@@ -4,12 +4,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use znodefs::wire::Request;
-use znodefs::wire::role::rule::LOCKS_PATH;
-use znodefs::{Permissions, SessionId};
 use znodefs_core::tree::{
     DataTree, LISTED_AT_ONCE_MAX, Listing, QueueFilter, Service, WatchKind, access,
 };
+use znodefs_wire::role::rule::LOCKS_PATH;
+use znodefs_wire::{Permissions, Request, SessionId};
 
 use crate::net::client_connection::ClientConnection;
 use crate::replica::local_request::{self, ListingRequest};

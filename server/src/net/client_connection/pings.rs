@@ -4,8 +4,7 @@
 
 use std::ops::Range;
 
-use znodefs::OpCode;
-use znodefs::wire::xid;
+use znodefs_wire::{OpCode, xid};
 
 use super::ClientConnection;
 use crate::shared::connection::{Outbox, Phase};

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use znodefs::tls::Transport;
+use znodefs_client::tls::Transport;
 
 use crate::config::client_tls::PortSecurity;
 use crate::link::foreign_protocol::Protocol;

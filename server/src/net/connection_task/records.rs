@@ -6,7 +6,7 @@
 
 use std::io;
 
-use znodefs::tls::Transport;
+use znodefs_client::tls::Transport;
 
 /// Writes the output of a connection, which consists of batches of complete frames.
 #[derive(Debug, Default)]

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use crate::persistence::disk::{Disk, DiskError, DiskFile};
 use crate::persistence::file_header::{EnsembleId, FileHeader, FileKind, HEADER_LENGTH};
@@ -86,7 +86,7 @@ impl CommittedFile {
 
 #[cfg(test)]
 mod tests {
-    use znodefs::Epoch;
+    use znodefs_wire::Epoch;
 
     use super::*;
     use crate::persistence::MemoryDisk;

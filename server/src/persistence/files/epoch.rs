@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tracing::info;
-use znodefs::{Epoch, Zxid};
 use znodefs_core::codec::{self, CodecError};
+use znodefs_wire::{Epoch, Zxid};
 
 use super::SmallFileError;
 use crate::persistence::disk::{Disk, DiskError};

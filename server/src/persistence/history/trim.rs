@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tracing::{debug, warn};
-use znodefs::timestamp::format_time;
+use znodefs_common::timestamp::format_time;
 
 use super::{File, begins_with_empty_tree, extent, header, list};
 use crate::persistence::disk::{Disk, DiskError, UNKNOWN_SPACE, remove_if_exists};

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::format::{RecordHeader, RecordKind, may_follow};
 use crate::persistence::disk::{Disk, DiskError};

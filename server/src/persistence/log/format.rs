@@ -20,8 +20,8 @@
 use std::ops::Range;
 
 use bytes::BytesMut;
-use znodefs::Zxid;
 use znodefs_core::codec::RECORD_LENGTH_MAX;
+use znodefs_wire::Zxid;
 
 use crate::persistence::disk::{DiskError, DiskFile, read_full};
 use crate::persistence::file_header::{EnsembleId, HEADER_LENGTH, u32_at, u64_at};
@@ -269,7 +269,7 @@ pub(crate) fn last_nonzero(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use znodefs::Epoch;
+    use znodefs_wire::Epoch;
 
     #[test]
     fn a_record_is_valid_only_at_its_own_offset() {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Segment {

@@ -7,7 +7,7 @@
 
 use std::iter::successors;
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::format::{RECORD_HEADER_LENGTH, RecordHeader, RecordKind, Salt, may_follow};
 use crate::persistence::disk::{DiskError, DiskFile, read_full};

@@ -7,8 +7,8 @@
 
 use serde::{Deserialize, Serialize};
 use tracing::info;
-use znodefs::Zxid;
 use znodefs_core::codec;
+use znodefs_wire::Zxid;
 
 use super::index::parse_segment_name;
 use crate::persistence::StorageError;

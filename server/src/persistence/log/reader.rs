@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::error::{LogError, check_order, damaged};
 use super::format::{RecordKind, RecordReader, Salt};

@@ -6,7 +6,7 @@
 //! record of a *later* batch follows it, or `last_record` finds that it was written completely.
 
 use tracing::{info, warn};
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use crate::persistence::disk::{Disk, DiskError, DiskFile, read_full};
 use crate::persistence::file_header::{FileHeader, FileKind, HEADER_LENGTH};

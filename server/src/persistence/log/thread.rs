@@ -13,7 +13,7 @@ use std::{io, mem};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use tracing::{error, warn};
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::TxnLog;
 use super::error::LogError;

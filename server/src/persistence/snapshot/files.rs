@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tracing::{info, warn};
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::{SnapshotError, SnapshotInfo, SnapshotReader, parse_snapshot_name};
 use crate::persistence::disk::Disk;

@@ -1,6 +1,6 @@
 //! Tests of the log: order, segments, truncation and full disks.
 
-use znodefs::{Epoch, Zxid};
+use znodefs_wire::{Epoch, Zxid};
 
 use super::*;
 use crate::persistence::disk::DiskOperation;

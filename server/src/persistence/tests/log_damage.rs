@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::*;
 use crate::persistence::file_header::{HEADER_LENGTH, WrongFile};

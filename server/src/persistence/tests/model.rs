@@ -2,7 +2,7 @@
 //! [`Model::reopen`] checks the disk against them.
 //! The "tree" is the list of all transactions; a snapshot contains one block for each.
 
-use znodefs::{Epoch, Zxid};
+use znodefs_wire::{Epoch, Zxid};
 
 use super::*;
 use crate::persistence::log::thread;

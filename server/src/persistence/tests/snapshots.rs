@@ -1,6 +1,6 @@
 //! Tests of damaged, incomplete and invalidated snapshots, and of the purge.
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::*;
 use crate::persistence::disk::DiskOperation;

@@ -1,7 +1,7 @@
 //! Tests of opening all files of a replica: consistent ones start, others are rejected with a
 //! reason.
 
-use znodefs::Epoch;
+use znodefs_wire::Epoch;
 
 use super::snapshots::{open, open_parts};
 use super::*;

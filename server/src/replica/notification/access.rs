@@ -12,15 +12,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use znodefs::Permissions;
-use znodefs::recipe::place::queue_of_file;
-use znodefs::subtree::ancestry;
-use znodefs::wire::role::rule::{self, Rule};
-use znodefs::wire::watch::put_notification;
-use znodefs::wire::{EventType, WatcherType};
+use znodefs_client::recipe::place::queue_of_file;
+use znodefs_common::subtree::ancestry;
 use znodefs_core::WatchManager;
 use znodefs_core::tree::{DataTree, TreeEvent, WatcherId};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
+use znodefs_wire::role::rule::{self, Rule};
+use znodefs_wire::watch::put_notification;
+use znodefs_wire::{EventType, Permissions, WatcherType};
 
 use super::{Effects, Recipients, Replica};
 use crate::shared::connection::ConnectionId;
@@ -145,7 +144,7 @@ impl Replica {
             }
             let queue = queue_of_file(None, path);
             for name in tree.node(&queue).into_iter().flat_map(|queue| queue.children()) {
-                wake_waiters(&znodefs::path::join(&queue, name), true);
+                wake_waiters(&znodefs_wire::path::join(&queue, name), true);
             }
         }
         let mut frame = BytesMut::new();

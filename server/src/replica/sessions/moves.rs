@@ -15,13 +15,12 @@
 use std::sync::Arc;
 
 use tracing::{debug, info, warn};
-use znodefs::wire::Decoder;
-use znodefs::{ErrorCode, SessionId, Zxid};
 use znodefs_core::request_processor::SessionOwner;
 use znodefs_core::session_tracker::LastHeard;
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
 use znodefs_core::zab;
+use znodefs_wire::{Decoder, ErrorCode, SessionId, Zxid};
 
 use super::NO_SESSION;
 use crate::link::message::encoding::session_token;

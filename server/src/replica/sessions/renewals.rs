@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use hashbrown::HashMap;
-use znodefs::SessionId;
 use znodefs_core::session_tracker::SessionTracker;
+use znodefs_wire::SessionId;
 
 use crate::replica::Replica;
 use crate::shared::connection::{Connection, Phase};

@@ -11,7 +11,7 @@
 
 use std::collections::VecDeque;
 
-use znodefs::OpCode;
+use znodefs_wire::OpCode;
 
 use crate::shared::core_event::WriteRequest;
 

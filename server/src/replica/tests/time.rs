@@ -1,7 +1,7 @@
 //! Times to live, epochs and expiry with changing clocks.
 
-use znodefs::wire::request::CreateRequest;
 use znodefs_core::txn::TxnChange;
+use znodefs_wire::request::CreateRequest;
 
 use super::*;
 use crate::shared::database::Database;

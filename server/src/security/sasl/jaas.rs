@@ -12,7 +12,7 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
-use znodefs::text_file;
+use znodefs_client::text_file;
 
 /// A named list of login modules.
 #[derive(Clone, Debug, PartialEq, Eq)]

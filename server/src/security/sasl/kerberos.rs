@@ -10,7 +10,7 @@ use libgssapi::context::{SecurityContext, ServerCtx};
 use libgssapi::credential::{Cred, CredUsage};
 use libgssapi::name::Name;
 use libgssapi::oid::{GSS_MECH_KRB5, GSS_NT_KRB5_PRINCIPAL, OidSet};
-use znodefs::credential::open_private;
+use znodefs_client::credential::open_private;
 
 unsafe extern "C" {
     /// Sets the keytab of this process; part of MIT Kerberos.

@@ -9,9 +9,9 @@ use rustls::server::{NoClientAuth, NoServerSessionStorage};
 use rustls::sign::SingleCertAndKey;
 use rustls::{CertificateError, Error, ServerConfig, ServerConnection};
 use tracing::warn;
-use znodefs::tls::certificate::{check_dates, expiry};
-use znodefs::tls::store::{self, TlsError};
-use znodefs::tls::{StoreFile, Verifier, certified_key, describe_own, errors, subject_of};
+use znodefs_client::tls::certificate::{check_dates, expiry};
+use znodefs_client::tls::store::{self, TlsError};
+use znodefs_client::tls::{StoreFile, Verifier, certified_key, describe_own, errors, subject_of};
 
 use super::health::CertificateState;
 use crate::config::client_tls::{ClientAuth, ClientTlsConfig};

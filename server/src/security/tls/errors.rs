@@ -3,7 +3,7 @@
 use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
-use znodefs::tls::errors;
+use znodefs_client::tls::errors;
 
 /// One side has a certificate, the other a secret.
 const MIXED_KEYS: &str = "one side has a certificate (sslQuorum), the other a secret \

@@ -2,7 +2,7 @@
 //! connections do not show that, so a fault would otherwise appear only at the next election. No
 //! I/O.
 
-use znodefs::timestamp::format_time;
+use znodefs_common::timestamp::format_time;
 
 /// How many seconds before its expiry a certificate is reported.
 const NOTICE_SECONDS: i64 = 14 * 24 * 60 * 60;
@@ -54,7 +54,8 @@ impl CertificateHealth {
             let all = [&expiry, &state.defect, &reload].into_iter().flatten();
             warnings.extend(all.map(|what| format!("the certificate for {peers} {what}")));
         }
-        (!warnings.is_empty()).then(|| znodefs::escape::whole(warnings.join("; ")).to_string())
+        (!warnings.is_empty())
+            .then(|| znodefs_client::escape::whole(warnings.join("; ")).to_string())
     }
 }
 

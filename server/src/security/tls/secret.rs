@@ -19,7 +19,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use sha2::Sha256;
-use znodefs::credential::read_private;
+use znodefs_client::credential::read_private;
 
 use super::{TlsConfigs, TlsError};
 use crate::config::tls::StoreFile;
@@ -39,7 +39,7 @@ const ED25519_PREFIX: [u8; 16] =
 fn read(file: &StoreFile) -> Result<Vec<String>, TlsError> {
     let failed = |reason: String| TlsError::new(file, reason);
     let text = read_private(&file.path).map_err(failed)?;
-    znodefs::text_file::check_lines(&text, &['#']).map_err(failed)?;
+    znodefs_client::text_file::check_lines(&text, &['#']).map_err(failed)?;
     let lines = text.lines().map(str::trim);
     let secrets: Vec<String> =
         lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(Into::into).collect();
@@ -66,7 +66,7 @@ fn signing_key(secret: &str, provider: &CryptoProvider) -> Result<Arc<dyn Signin
 
 /// Creates the configurations for both directions from the secrets in a file.
 pub(super) fn configs(file: &StoreFile) -> Result<TlsConfigs, TlsError> {
-    let provider = Arc::new(znodefs::tls::provider());
+    let provider = Arc::new(znodefs_client::tls::provider());
     let failed = |error: Error| TlsError::new(file, error.to_string());
     let mut own = None;
     let mut accepted = Vec::new();
@@ -221,7 +221,7 @@ mod tests {
         std::fs::write(&file, [&b"# gr\xfcn\n"[..], &[b'a'; 44]].concat()).unwrap();
         assert_eq!(read(&store).unwrap(), ["a".repeat(44)]);
         std::fs::write(&file, [0xfc; 44]).unwrap();
-        let expected = format!("line 1: {}", znodefs::text_file::Undecodable);
+        let expected = format!("line 1: {}", znodefs_client::text_file::Undecodable);
         assert_eq!(read(&store).unwrap_err().reason, expected);
     }
 }

@@ -1,13 +1,13 @@
 //! Compares the certificates of peers with the hosts of their `server.N` lines. No I/O.
 
 use rustls::pki_types::{CertificateDer, ServerName};
-use znodefs::tls::certificate::check_host;
-use znodefs::tls::errors;
+use znodefs_client::tls::certificate::check_host;
+use znodefs_client::tls::errors;
 
 /// Parses the host of `HOST:PORT` as the name in a certificate.
 pub(crate) fn host_of(address: &str) -> Option<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    znodefs::tls::server_name(host.trim_matches(['[', ']']))
+    znodefs_client::tls::server_name(host.trim_matches(['[', ']']))
 }
 
 /// Checks that a certificate is for the host of one of `addresses`, each `HOST:PORT`. The error

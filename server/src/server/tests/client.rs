@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use znodefs::wire::request::{CreateRequest, put_request};
-use znodefs::wire::{
-    ConnectRequest, ConnectResponse, Decoder, Encode, EventType, ReplyHeader, Request, Response,
-    WatchedEvent, put_frame, take_frame, xid,
+use znodefs_wire::request::{CreateRequest, put_request};
+use znodefs_wire::{
+    Acl, ConnectRequest, ConnectResponse, CreateMode, Decoder, Encode, ErrorCode, EventType,
+    ReplyHeader, Request, Response, SessionId, Stat, WatchedEvent, Zxid, put_frame, take_frame,
+    xid,
 };
-use znodefs::{Acl, CreateMode, ErrorCode, SessionId, Stat, Zxid};
 
 use super::LIMIT;
 

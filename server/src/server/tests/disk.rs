@@ -1,7 +1,6 @@
 //! Crashes, snapshots, full disks and disk errors.
 
-use znodefs::ErrorCode;
-use znodefs::wire::{ConnectRequest, Request};
+use znodefs_wire::{ConnectRequest, ErrorCode, Request};
 
 use super::client::{self, get, set};
 use super::*;
@@ -162,8 +161,8 @@ async fn the_error_for_a_port_in_use_contains_the_address() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_line_with_the_address_of_another_machine_is_an_error() {
-    use znodefs::wire::membership::Member;
     use znodefs_core::zab::ServerId;
+    use znodefs_wire::membership::Member;
     let mut config = config();
     config.server_id = ServerId(1);
     for number in 1..=3 {

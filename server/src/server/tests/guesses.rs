@@ -1,8 +1,7 @@
 //! Wrong superuser passwords delay further attempts from the same address.
 
 use bytes::Bytes;
-use znodefs::ErrorCode;
-use znodefs::wire::Request;
+use znodefs_wire::{ErrorCode, Request};
 
 use super::client::{create, get};
 use super::*;
@@ -14,7 +13,7 @@ fn auth(credential: &'static str) -> Request<'static> {
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_wrong_password_correct_ones_are_delayed_too() {
     let mut config = config();
-    config.authentication.super_digest = Some(znodefs::acl::digest_id("super:secret"));
+    config.authentication.super_digest = Some(znodefs_wire::acl::digest_id("super:secret"));
     let server = TestServer::start_with(config).await;
     let mut bystander = server.client().await;
     bystander.create("/a", "x").await.response.unwrap();
@@ -27,7 +26,7 @@ async fn after_a_wrong_password_correct_ones_are_delayed_too() {
 
     // Replies to later requests must not reveal the result early.
     let mut guessing = server.client().await;
-    let write = create("/proof", "", znodefs::CreateMode::Persistent);
+    let write = create("/proof", "", znodefs_wire::CreateMode::Persistent);
     guessing.send(&[auth("super:secret"), write.clone()]).await;
     for _ in 0..100 {
         bystander.call(&get("/a")).await.response.unwrap();

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use znodefs::wire::request::put_request;
-use znodefs::wire::{ConnectRequest, Encode, Request, put_frame};
-use znodefs::{SessionId, Zxid};
+use znodefs_wire::request::put_request;
+use znodefs_wire::{ConnectRequest, Encode, Request, SessionId, Zxid, put_frame};
 
 use super::client::{create, new_session};
 use super::*;
@@ -102,7 +101,7 @@ async fn requests_sent_with_the_connect_request_wait_for_the_session() {
     let mut client = TestClient::open(server.server.address()).await;
     let mut out = BytesMut::new();
     put_frame(&mut out, |out| new_session().encode(out));
-    let request = create("/early", "x", znodefs::CreateMode::Persistent);
+    let request = create("/early", "x", znodefs_wire::CreateMode::Persistent);
     put_request(&mut out, 1, &request);
     put_request(&mut out, 2, &Request::Ping);
     client.send_bytes(&out).await;

@@ -1,9 +1,8 @@
 //! Limits on the requests and resources of clients.
 
 use bytes::{BufMut, BytesMut};
-use znodefs::wire::request::put_request;
-use znodefs::wire::{AddWatchMode, Request, put_frame};
-use znodefs::{ErrorCode, OpCode};
+use znodefs_wire::request::put_request;
+use znodefs_wire::{AddWatchMode, ErrorCode, OpCode, Request, put_frame};
 
 use super::client::{get, set};
 use super::*;

@@ -1,9 +1,11 @@
 //! Long listings, which are produced in slices.
 
-use znodefs::wire::request::put_request;
-use znodefs::wire::{Decoder, ReplyHeader, Request, Response, take_frame};
-use znodefs::{Acl, CreateMode, ErrorCode, Permissions, Zxid};
 use znodefs_core::tree::LISTED_AT_ONCE_MAX;
+use znodefs_wire::request::put_request;
+use znodefs_wire::{
+    Acl, CreateMode, Decoder, ErrorCode, Permissions, ReplyHeader, Request, Response, Zxid,
+    take_frame,
+};
 
 use super::client::create;
 use super::*;

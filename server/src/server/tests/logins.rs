@@ -3,10 +3,9 @@
 use std::os::unix::fs::PermissionsExt;
 
 use bytes::Bytes;
-use znodefs::wire::digest_md5::respond;
-use znodefs::wire::{Decoder, ReplyHeader, Request, Response};
-use znodefs::{Acl, ErrorCode};
 use znodefs_core::scheme::SchemeSet;
+use znodefs_wire::digest_md5::respond;
+use znodefs_wire::{Acl, Decoder, ErrorCode, ReplyHeader, Request, Response};
 
 use super::client::{get, set};
 use super::*;

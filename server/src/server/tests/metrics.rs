@@ -1,7 +1,7 @@
 //! The metrics for Prometheus.
 
 use tokio::net::TcpListener;
-use znodefs::wire::Request;
+use znodefs_wire::Request;
 
 use super::*;
 use crate::monitoring::admin::{self, HttpRoutes};

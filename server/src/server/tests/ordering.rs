@@ -1,7 +1,6 @@
 //! The order in which one connection's requests are answered.
 
-use znodefs::wire::{OpCode, Request};
-use znodefs::{CreateMode, ErrorCode, Zxid};
+use znodefs_wire::{CreateMode, ErrorCode, OpCode, Request, Zxid};
 
 use super::client::{create, get, set};
 use super::*;

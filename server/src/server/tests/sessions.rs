@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use znodefs::wire::{ConnectRequest, Decoder, ReplyHeader, Request, Response, xid};
-use znodefs::{Acl, CreateMode, ErrorCode, Permissions, SessionId, Zxid};
+use znodefs_wire::{
+    Acl, ConnectRequest, CreateMode, Decoder, ErrorCode, Permissions, ReplyHeader, Request,
+    Response, SessionId, Zxid, xid,
+};
 
 use super::client::{create, get, new_session, set};
 use super::*;
@@ -92,7 +94,7 @@ async fn a_write_through_the_old_connection_of_a_moved_session_has_no_effect() {
 #[tokio::test(flavor = "multi_thread")]
 async fn authentication_adds_identities() {
     let mut config = config();
-    config.authentication.super_digest = Some(znodefs::acl::digest_id("super:secret"));
+    config.authentication.super_digest = Some(znodefs_wire::acl::digest_id("super:secret"));
     let server = TestServer::start_with(config).await;
     let mut bob = server.client().await;
     let auth = |credential: &'static str| Request::Auth {
@@ -123,7 +125,7 @@ async fn a_failed_authentication_closes_the_connection() {
         let mut client = server.client().await;
         let auth = Request::Auth { scheme, credential: Bytes::from_static(b"x") };
         let mut out = bytes::BytesMut::new();
-        znodefs::wire::request::put_request(&mut out, xid::AUTH, &auth);
+        znodefs_wire::request::put_request(&mut out, xid::AUTH, &auth);
         client.send_bytes(&out).await;
         let reply = client.receive(&auth).await.unwrap();
         assert_eq!((reply.header.xid, reply.error()), (xid::AUTH, Some(ErrorCode::AuthFailed)));

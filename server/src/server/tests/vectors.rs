@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use znodefs::wire::request::CreateRequest;
-use znodefs::wire::{MultiResult, Request, Response};
-use znodefs::{Acl, CreateMode, ErrorCode, OpCode, Zxid};
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::{Acl, CreateMode, ErrorCode, MultiResult, OpCode, Request, Response, Zxid};
 
 use super::client::{create, get, set};
 use super::*;

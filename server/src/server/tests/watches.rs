@@ -1,7 +1,9 @@
 //! Watches over the wire.
 
-use znodefs::wire::{AddWatchMode, EventType, Request, WatchSets, WatcherType};
-use znodefs::{Acl, CreateMode, ErrorCode, Permissions, Zxid};
+use znodefs_wire::{
+    Acl, AddWatchMode, CreateMode, ErrorCode, EventType, Permissions, Request, WatchSets,
+    WatcherType, Zxid,
+};
 
 use super::client::{create, get, set};
 use super::*;

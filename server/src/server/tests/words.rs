@@ -1,7 +1,6 @@
 //! The four-letter words.
 
-use znodefs::wire::{Request, WatchSets};
-use znodefs::{CreateMode, Zxid};
+use znodefs_wire::{CreateMode, Request, WatchSets, Zxid};
 
 use super::client::create;
 use super::*;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use znodefs::text_file;
+use znodefs_client::text_file;
 
 use super::holder::holder;
 use crate::config::ServerConfig;

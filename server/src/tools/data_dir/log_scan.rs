@@ -4,7 +4,7 @@
 //! Follows the rules of `persistence::log::recovery`, but continues after the first invalid
 //! record.
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use crate::persistence::disk::read_full;
 use crate::persistence::file_header::{

@@ -11,9 +11,9 @@
 use std::collections::BTreeSet;
 
 use sha2::{Digest, Sha256};
-use znodefs::{Epoch, SessionId, Zxid};
 use znodefs_core::tree::{CONFIG_PATH, DataTree, DigestScan};
 use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
+use znodefs_wire::{Epoch, SessionId, Zxid};
 
 use crate::persistence::EnsembleId;
 
@@ -103,8 +103,8 @@ fn sealed(mut id: EnsembleId) -> EnsembleId {
 
 #[cfg(test)]
 mod tests {
-    use znodefs::Acl;
     use znodefs_core::txn::TxnChange;
+    use znodefs_wire::Acl;
 
     use super::*;
 

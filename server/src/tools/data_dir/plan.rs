@@ -7,7 +7,7 @@
 
 use std::path::PathBuf;
 
-use znodefs::{Epoch, Zxid};
+use znodefs_wire::{Epoch, Zxid};
 
 use super::log_scan::{ScannedSegment, SegmentEnd, SegmentHeader, TxnRun};
 use super::survey::{SnapshotState, Survey, newest_known};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::holder::is_locked;
 use super::location::Location;

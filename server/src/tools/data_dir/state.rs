@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-use znodefs::{Epoch, Zxid};
 use znodefs_core::codec;
 use znodefs_core::session_id::ImportedSessions;
 use znodefs_core::tree::{DataTree, SnapshotCursor};
 use znodefs_core::txn::Txn;
+use znodefs_wire::{Epoch, Zxid};
 
 use super::location::{Location, my_id_in};
 use super::log_scan;

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use znodefs::{Epoch, Zxid};
 use znodefs_core::tree::{DataTree, TreeRestorer};
+use znodefs_wire::{Epoch, Zxid};
 
 use super::log_scan::{self, ScannedSegment};
 use crate::persistence::disk::if_found;

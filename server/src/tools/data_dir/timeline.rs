@@ -7,10 +7,10 @@ mod span;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use znodefs::Zxid;
-use znodefs::history::{Edge, Moment, Point, now_ms};
-use znodefs::program::log;
+use znodefs_common::history::{Edge, Moment, Point, now_ms};
+use znodefs_common::program::log;
 use znodefs_core::tree::DataTree;
+use znodefs_wire::Zxid;
 
 use super::location::Location;
 use super::standing::{Standing, has_peers};

@@ -3,10 +3,11 @@
 
 use std::collections::HashMap;
 
-use znodefs::history::{Sender, Ticket};
-use znodefs::wire::filter::MARKER_PREFIX;
-use znodefs::{SessionId, escape};
+use znodefs_client::escape;
+use znodefs_common::history::{Sender, Ticket};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
+use znodefs_wire::SessionId;
+use znodefs_wire::filter::MARKER_PREFIX;
 
 /// Bounds the memory for the hosts, which each later marker names again.
 const SESSIONS_MAX: usize = 10_000;

@@ -11,10 +11,10 @@ use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use znodefs::history::is_bookkeeping;
-use znodefs::{Acl, Zxid, path};
+use znodefs_common::history::is_bookkeeping;
 use znodefs_core::tree::{DataTree, NodeRef, access};
 use znodefs_core::txn::{Txn, TxnChange};
+use znodefs_wire::{Acl, Zxid, path};
 
 use super::viewer::Viewer;
 use crate::tools::data_dir::timeline::Span;

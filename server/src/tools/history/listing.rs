@@ -6,11 +6,11 @@ use std::collections::{HashMap, VecDeque};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use znodefs::history::{Action, Change, Content, Moment, Point, Selection};
-use znodefs::wire::filter::MARKER_PREFIX;
-use znodefs::{Acl, Zxid, path};
+use znodefs_common::history::{Action, Change, Content, Moment, Point, Selection};
 use znodefs_core::tree::{DataTree, NodeRef, OwnerKind, access};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
+use znodefs_wire::filter::MARKER_PREFIX;
+use znodefs_wire::{Acl, Zxid, path};
 
 use super::authors::Authors;
 use super::fates::{Fates, Known, LifeId};

@@ -1,4 +1,4 @@
-//! Answers a client's [query](znodefs::history) from the files of the running replica. Each query has
+//! Answers a client's [query](znodefs_common::history) from the files of the running replica. Each query has
 //! a thread with a low priority, which shares nothing with those that serve requests except single
 //! lookups in the tree.
 
@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use znodefs::history::{
+use znodefs_common::history::{
     Edge, End, Extent, Login, Moment, Point, Query, Record, Refusal, Selection, Ticket,
 };
-use znodefs::{SessionId, Zxid, path};
 use znodefs_core::authentication::is_service;
 use znodefs_core::tree::Service;
 use znodefs_core::txn::Identity;
+use znodefs_wire::{SessionId, Zxid, path};
 
 use super::listing::{Listing, Stop};
 use super::pipe::{Abandoned, Answer, Pipe};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Condvar, Mutex};
-use znodefs::history::Record;
+use znodefs_common::history::Record;
 
 use crate::shared::connection::Connection;
 

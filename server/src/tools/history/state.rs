@@ -5,10 +5,10 @@ use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use znodefs::history::{Extent, Lifetime, PastZnode, is_bookkeeping};
-use znodefs::wire::role::rule::{self, LOCKS_PATH};
-use znodefs::{Zxid, path};
+use znodefs_common::history::{Extent, Lifetime, PastZnode, is_bookkeeping};
 use znodefs_core::tree::{DataTree, NodeRef, OwnerKind};
+use znodefs_wire::role::rule::{self, LOCKS_PATH};
+use znodefs_wire::{Zxid, path};
 
 use super::fates::Fates;
 use super::viewer::Viewer;

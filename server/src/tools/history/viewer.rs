@@ -1,12 +1,12 @@
 //! Decides which history a client other than a superuser may see: that of the znodes which it could
 //! read and write at the time, and can still read and write.
 
-use znodefs::history::is_bookkeeping;
-use znodefs::wire::role::rule;
-use znodefs::{Acl, Permissions, Zxid, path};
+use znodefs_common::history::is_bookkeeping;
 use znodefs_core::request_processor::role_may_change;
 use znodefs_core::tree::{DataTree, access};
 use znodefs_core::txn::Identity;
+use znodefs_wire::role::rule;
+use znodefs_wire::{Acl, Permissions, Zxid, path};
 
 use crate::shared::database::Database;
 

@@ -1,8 +1,8 @@
 //! Lists the znodes of a tree with the sizes of their subtrees.
 
 use serde_json::json;
-use znodefs::escape;
-use znodefs::timestamp::format_time;
+use znodefs_client::escape;
+use znodefs_common::timestamp::format_time;
 use znodefs_core::tree::{DataTree, NodeRef};
 
 use super::InspectArguments;

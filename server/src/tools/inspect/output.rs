@@ -3,7 +3,7 @@
 use std::io::{self, BufWriter, Stdout, Write};
 
 use serde_json::Value;
-use znodefs::escape;
+use znodefs_client::escape;
 
 use crate::tools::error::ToolError;
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde_json::json;
-use znodefs::Epoch;
+use znodefs_wire::Epoch;
 
 use super::Inspection;
 use crate::persistence::directories::{APACHE_DIRECTORY_NAME, apache_data};

@@ -6,11 +6,11 @@ use std::fmt::Write;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
-use znodefs::escape;
-use znodefs::timestamp::format_time;
-use znodefs::{Acl, ErrorCode};
+use znodefs_client::escape;
+use znodefs_common::timestamp::format_time;
 use znodefs_core::tree::OwnerKind;
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
+use znodefs_wire::{Acl, ErrorCode};
 
 /// Returns the paths that a transaction changes.
 pub(crate) fn changed_paths(txn: &Txn) -> Vec<&str> {
@@ -60,7 +60,7 @@ pub(crate) fn is_below(path: &str, prefix: &str) -> bool {
 /// Parses the path of a znode on the command line. Ignores a final slash.
 pub(crate) fn parse_path(text: &str) -> Result<String, String> {
     let path = text.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or(text);
-    znodefs::path::validate(path).map_err(|error| error.to_string())?;
+    znodefs_wire::path::validate(path).map_err(|error| error.to_string())?;
     Ok(path.to_owned())
 }
 
@@ -242,7 +242,7 @@ pub(crate) fn data_json(data: Option<&[u8]>, with_data: bool) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use znodefs::{Permissions, SessionId, Zxid};
+    use znodefs_wire::{Permissions, SessionId, Zxid};
 
     use super::*;
 

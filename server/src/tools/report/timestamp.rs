@@ -1,7 +1,7 @@
 //! Timestamps in UTC for output and file names.
 
 use jiff::Timestamp;
-pub(crate) use znodefs::history::now_ms;
+pub(crate) use znodefs_common::history::now_ms;
 
 /// Formats a Unix time for file names, such as `20260131T120000Z`.
 pub(crate) fn for_names(time_ms: i64) -> String {

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use znodefs::client::{Client, Error};
-use znodefs::subtree::{Checked, WriteError, Writer};
-use znodefs::{ErrorCode, escape};
+use znodefs_client::{Client, Error, escape};
+use znodefs_common::subtree::{Checked, WriteError, Writer};
+use znodefs_wire::ErrorCode;
 
 use super::online::permission_hint;
 use crate::tools::error::ToolError;

@@ -1,8 +1,9 @@
 //! Chooses the znodes of a backup that a restore into a running ensemble writes. No I/O.
 
-use znodefs::subtree::{Archive, Entry, Original, Value, absolute};
-use znodefs::{CreateMode, metadata, path};
+use znodefs_common::subtree::{Archive, Entry, Original, Value, absolute};
 use znodefs_core::tree::{DataTree, NodeRef, OwnerKind, ZOOKEEPER_PATH};
+use znodefs_file_view::metadata;
+use znodefs_wire::{CreateMode, path};
 
 /// A subtree of a backup, with paths relative to a chroot.
 pub(super) struct Contents<'a> {

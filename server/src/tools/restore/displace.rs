@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use znodefs::{Zxid, path};
 use znodefs_core::tree::ZOOKEEPER_PATH;
+use znodefs_wire::{Zxid, path};
 
 use crate::persistence::{EnsembleId, ReplicaIdentity};
 use crate::tools::backup::consistent_state;

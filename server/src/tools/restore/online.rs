@@ -1,8 +1,8 @@
 //! The session with the running ensemble into which a backup is restored.
 
-use znodefs::client::{Client, ClientOptions, ConnectString, Error, Operations};
-use znodefs::connection::ClientConfig;
-use znodefs::subtree::has_role;
+use znodefs_client::{Client, ClientOptions, ConnectString, Error, Operations};
+use znodefs_common::connection::ClientConfig;
+use znodefs_common::subtree::has_role;
 
 use super::RestoreArguments;
 use crate::tools::error::ToolError;

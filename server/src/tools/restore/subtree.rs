@@ -1,10 +1,10 @@
 //! `znoded restore --path`: brings one subtree of a backup back into a running ensemble.
 
-use znodefs::client::Client;
-use znodefs::subtree::{Change, Existing, Plan, WriteError, absolute};
-use znodefs::wire::role;
-use znodefs::{Acl, difference, escape, path};
+use znodefs_client::{Client, escape};
+use znodefs_common::difference;
+use znodefs_common::subtree::{Change, Existing, Plan, WriteError, absolute};
 use znodefs_core::tree::{DataTree, ZOOKEEPER_PATH};
+use znodefs_wire::{Acl, path, role};
 
 use super::attempts::Attempts;
 use super::contents::Contents;

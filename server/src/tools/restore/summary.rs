@@ -1,7 +1,7 @@
 //! Summarizes what a restore into a running ensemble has changed, and what the user should check.
 
-use znodefs::escape;
-use znodefs::subtree::{Change, Plan, Value};
+use znodefs_client::escape;
+use znodefs_common::subtree::{Change, Plan, Value};
 
 use super::contents::Contents;
 use crate::tools::report::say;

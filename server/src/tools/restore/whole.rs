@@ -1,11 +1,11 @@
 //! `znoded restore --servers` without `--path`: makes the tree of a running ensemble, and then its
 //! quotas, equal to a backup. It adds the backup's revocations, and removes none.
 
-use znodefs::client::Client;
-use znodefs::subtree::{Archive, Change, Existing, Plan, WriteError, ancestry, quota};
-use znodefs::wire::role::{REVOKED_PATH, is_default};
-use znodefs::{escape, path};
+use znodefs_client::{Client, escape};
+use znodefs_common::subtree::{Archive, Change, Existing, Plan, WriteError, ancestry, quota};
 use znodefs_core::tree::{DataTree, QUOTA_PATH, check_quota_data};
+use znodefs_wire::path;
+use znodefs_wire::role::{REVOKED_PATH, is_default};
 
 use super::attempts::Attempts;
 use super::contents::Contents;

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::SystemTime;
 
-use znodefs::{Epoch, Zxid, properties, text_file};
+use znodefs_client::text_file;
+use znodefs_common::properties;
+use znodefs_wire::{Epoch, Zxid};
 
 use super::snapshot;
 use super::stream::RecordStream;

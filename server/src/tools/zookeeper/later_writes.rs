@@ -18,10 +18,10 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use tracing::warn;
-use znodefs::{SessionId, Zxid, path};
 use znodefs_core::codec;
 use znodefs_core::tree::{DataTree, OwnerKind, ZOOKEEPER_PATH};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
+use znodefs_wire::{SessionId, Zxid, path};
 
 use super::directory::{DataFile, logs_in};
 use super::log;
@@ -245,8 +245,8 @@ fn creates_permanent(change: &TxnChange) -> Option<bool> {
 
 #[cfg(test)]
 mod tests {
-    use znodefs::Acl;
     use znodefs_core::txn::TxnOrigin;
+    use znodefs_wire::Acl;
 
     use super::*;
 

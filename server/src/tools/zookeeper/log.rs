@@ -10,8 +10,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use simd_adler32::adler32;
-use znodefs::Zxid;
 use znodefs_core::txn::Txn;
+use znodefs_wire::Zxid;
 
 use super::records::{LoggedTxn, decode_txn};
 use super::stream::{FileError, RecordStream};

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use znodefs::wire::{Decoder, WireError};
-use znodefs::{Acl, Permissions, SessionId, Zxid};
 use znodefs_core::tree::OwnerKind;
 use znodefs_core::txn::{Txn, TxnBody, TxnChange, TxnOrigin};
+use znodefs_wire::{Acl, Decoder, Permissions, SessionId, WireError, Zxid};
 
 /// The only version of digests that this program compares.
 pub(crate) const DIGEST_VERSION: i32 = 2;

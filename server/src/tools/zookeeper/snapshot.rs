@@ -14,11 +14,11 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use simd_adler32::Adler32;
-use znodefs::wire::acl::put_acl_list;
-use znodefs::wire::jute::{Decoder, WireError, put_buffer, put_ustring};
-use znodefs::{Acl, SessionId, Zxid};
 use znodefs_core::tree::{CONFIG_PATH, DataTree, ImportError, ImportedNode, NodeRef, TreeImporter};
 use znodefs_core::txn::SessionRecord;
+use znodefs_wire::acl::put_acl_list;
+use znodefs_wire::jute::{Decoder, WireError, put_buffer, put_ustring};
+use znodefs_wire::{Acl, SessionId, Zxid};
 
 use super::digest;
 use super::records::{DIGEST_VERSION, read_acl, read_text};

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use znodefs::{Epoch, Zxid};
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::{Txn, TxnBody, TxnChange, TxnOrigin};
+use znodefs_wire::{Epoch, Zxid};
 
 use super::digest;
 use super::directory::{DataFile, ServerFiles};

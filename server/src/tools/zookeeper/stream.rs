@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes, BytesMut};
 use simd_adler32::Adler32;
-use znodefs::wire::{Decoder, WireError};
 use znodefs_core::codec::RECORD_LENGTH_MAX;
+use znodefs_wire::{Decoder, WireError};
 
 use super::snappy::SnappyReader;
 use crate::tools::file_type::SNAPPY_MAGIC;

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::prelude::*;
-use znodefs::wire::jute::{put_buffer, put_ustring};
-use znodefs::{Acl, Permissions, SessionId, Zxid};
 use znodefs_core::tree::{DataTree, OwnerKind};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange, TxnOrigin};
+use znodefs_wire::jute::{put_buffer, put_ustring};
+use znodefs_wire::{Acl, Permissions, SessionId, Zxid};
 
 use super::directory::ServerFiles;
 use super::records::decode_txn;

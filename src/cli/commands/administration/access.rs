@@ -2,12 +2,12 @@
 
 use std::io::stdout;
 
-use znodefs::client::{Client, Operations};
-use znodefs::recipe::lock_directory::is_lock_directory;
-use znodefs::subtree::gains::Gains;
-use znodefs::wire::role;
-use znodefs::wire::role::rule::{self, Hosts, Rule};
-use znodefs::{Permissions, path};
+use znodefs_client::recipe::lock_directory::is_lock_directory;
+use znodefs_client::{Client, Operations};
+use znodefs_common::subtree::gains::Gains;
+use znodefs_wire::role::rule::{self, Hosts, Rule};
+use znodefs_wire::role::{self};
+use znodefs_wire::{Permissions, path};
 
 use super::ensemble::replicas::Replicas;
 use crate::cli::arguments::parse_path;

@@ -1,8 +1,8 @@
 //! `znode config`: prints the ensemble configuration in `/zookeeper/config`.
 
-use znodefs::client::{Client, Operations};
-use znodefs::path::CONFIG_PATH;
-use znodefs::wire::membership::{Member, parse_line};
+use znodefs_client::{Client, Operations};
+use znodefs_wire::membership::{Member, parse_line};
+use znodefs_wire::path::CONFIG_PATH;
 
 use crate::cli::connector::{Connector, accepts_tls};
 use crate::cli::ensemble_status::{EnsembleStatus, addresses};

@@ -18,7 +18,7 @@ mod verify;
 use std::io::{self, Write};
 
 use serde::Serialize;
-use znodefs::program::terminal;
+use znodefs_common::program::terminal;
 
 use crate::cli::connector::{Connector, Given};
 use crate::cli::ensemble_status::{EnsembleStatus, LeaderAddress, lag};

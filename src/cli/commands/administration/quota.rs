@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use znodefs::client::Client;
+use znodefs_client::Client;
 
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;

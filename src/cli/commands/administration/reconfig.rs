@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
-use znodefs::client::{Client, Delivery, Error, Operations, PORT_DEFAULT, answer};
-use znodefs::path::CONFIG_PATH;
-use znodefs::text_file;
-use znodefs::tls::ClientTls;
-use znodefs::wire::membership::{Member, MemberRole, member_lines, parse_line};
-use znodefs::{ErrorCode, Zxid};
+use znodefs_client::tls::ClientTls;
+use znodefs_client::{Client, Delivery, Error, Operations, PORT_DEFAULT, answer, text_file};
+use znodefs_wire::membership::{Member, MemberRole, member_lines, parse_line};
+use znodefs_wire::path::CONFIG_PATH;
+use znodefs_wire::{ErrorCode, Zxid};
 
 use super::config;
 use crate::cli::arguments::parse_wait;

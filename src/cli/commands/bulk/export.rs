@@ -2,7 +2,7 @@
 
 use std::io::{BufWriter, IsTerminal, Write};
 
-use znodefs::history::{Extent, Moment};
+use znodefs_common::history::{Extent, Moment};
 
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;

@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::path::PathBuf;
 
-use znodefs::client::Client;
-use znodefs::difference::changed_lines;
-use znodefs::subtree::{Change, Plan};
+use znodefs_client::Client;
+use znodefs_common::difference::changed_lines;
+use znodefs_common::subtree::{Change, Plan};
 
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;

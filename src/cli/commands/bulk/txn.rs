@@ -7,11 +7,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{Bytes, BytesMut};
 use clap::{CommandFactory, FromArgMatches, Parser};
-use znodefs::client::{Client, Error, Operations};
-use znodefs::escape::foreign;
-use znodefs::wire::request::{CreateRequest, put_request_below};
-use znodefs::wire::{Request, Response};
-use znodefs::{Acl, CreateMode, ErrorCode};
+use znodefs_client::escape::foreign;
+use znodefs_client::{Client, Error, Operations};
+use znodefs_wire::request::{CreateRequest, put_request_below};
+use znodefs_wire::{Acl, CreateMode, ErrorCode, Request, Response};
 
 use crate::cli::arguments::{AclList, parse_acl, parse_path, parse_path_below_root};
 use crate::cli::connector::Connector;
@@ -249,7 +248,7 @@ impl Operation {
                 } else {
                     (CreateMode::Persistent, "")
                 };
-                znodefs::path::validate(&format!("{path}{counter}")).map_err(|error| {
+                znodefs_wire::path::validate(&format!("{path}{counter}")).map_err(|error| {
                     format!("invalid path '{}': {}", foreign(path), error.reason)
                 })?;
                 let acl = acl.as_ref().map_or_else(Acl::open, |acl| acl.0.clone());

@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
-use znodefs::client::{Client, Delivery};
-use znodefs::recipe::LockMode;
+use znodefs_client::recipe::LockMode;
+use znodefs_client::{Client, Delivery};
 
 use crate::cli::arguments::parse_path_below_root;
 use crate::cli::connector::{Connector, close};

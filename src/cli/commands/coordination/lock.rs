@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use znodefs::recipe::LockMode;
+use znodefs_client::recipe::LockMode;
 
 use crate::cli::arguments::parse_path_below_root;
 use crate::cli::connector::Connector;

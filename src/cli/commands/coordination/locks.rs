@@ -2,8 +2,8 @@
 
 use std::io;
 
-use znodefs::client::{Client, Error};
-use znodefs::program::handover::HANDOVER_DELAY;
+use znodefs_client::{Client, Error};
+use znodefs_common::program::handover::HANDOVER_DELAY;
 
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;

@@ -6,9 +6,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
-use znodefs::client::{Client, Delivery, Error};
-use znodefs::recipe::{RecipeError, Registration, RegistrationNotice};
-use znodefs::{Acl, path};
+use znodefs_client::recipe::{RecipeError, Registration, RegistrationNotice};
+use znodefs_client::{Client, Delivery, Error};
+use znodefs_wire::{Acl, path};
 
 use crate::cli::arguments::{
     AclList, parse_acl, parse_path_below_root, parse_wait, read_data_argument,

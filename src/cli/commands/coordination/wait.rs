@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use znodefs::client::{Client, Error, Operations, SessionState};
-use znodefs::recipe::EventHub;
+use znodefs_client::recipe::EventHub;
+use znodefs_client::{Client, Error, Operations, SessionState};
 
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::{Connector, close};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::Instant;
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use crate::cli::arguments::{parse_duration, parse_path};
 use crate::cli::connector::{Connector, close};

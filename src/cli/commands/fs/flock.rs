@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
-use znodefs::claims::LockKind;
-use znodefs::recipe::boot_time;
+use znodefs_client::recipe::boot_time;
+use znodefs_common::claims::LockKind;
 
 use super::{ANSWER_GRACE, Answer, End, absolute, failed, file_parser, locks, within};
 use crate::cli::failure::{Failure, print_message};

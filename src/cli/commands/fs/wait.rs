@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use znodefs::file_view::{names, suffix};
+use znodefs_file_view::{names, suffix};
 
 use super::write::copy_to_memory;
 use super::{ANSWER_GRACE, End, absolute, failed};

@@ -3,9 +3,9 @@
 use std::io::{BufWriter, Write};
 
 use serde_json::{Value, json};
-use znodefs::history::{Action, Change, Login, Moment};
-use znodefs::program::mounted;
-use znodefs::timestamp::format_time;
+use znodefs_common::history::{Action, Change, Login, Moment};
+use znodefs_common::program::mounted;
+use znodefs_common::timestamp::format_time;
 
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;

@@ -2,8 +2,8 @@
 
 use std::io::{BufWriter, IsTerminal, Write};
 
-use znodefs::client::Client;
-use znodefs::history::{Extent, Moment, is_bookkeeping};
+use znodefs_client::Client;
+use znodefs_common::history::{Extent, Moment, is_bookkeeping};
 
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;

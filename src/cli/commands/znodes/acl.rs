@@ -2,8 +2,9 @@
 
 use std::io::Write;
 
-use znodefs::client::{Client, Operations};
-use znodefs::{ErrorCode, metadata, path};
+use znodefs_client::{Client, Operations};
+use znodefs_file_view::metadata;
+use znodefs_wire::{ErrorCode, path};
 
 use crate::cli::arguments::{AclList, parse_acl, parse_path};
 use crate::cli::failure::{Failure, no_node_hint, print_message};

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use znodefs::client::{Client, Error, Operations, SessionState};
-use znodefs::{Acl, CreateMode, ErrorCode, path};
+use znodefs_client::{Client, Error, Operations, SessionState};
+use znodefs_wire::{Acl, CreateMode, ErrorCode, path};
 
 use crate::cli::arguments::{
     AclList, parse_acl, parse_duration, parse_path, parse_path_below_root, read_data,

@@ -1,9 +1,9 @@
 //! `znode get`: prints a znode's data.
 
-use znodefs::Stat;
-use znodefs::client::{Client, Operations};
-use znodefs::history::{Extent, Moment};
-use znodefs::program::log;
+use znodefs_client::{Client, Operations};
+use znodefs_common::history::{Extent, Moment};
+use znodefs_common::program::log;
+use znodefs_wire::Stat;
 
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;

@@ -2,10 +2,10 @@
 
 use std::io::{BufWriter, Write};
 
-use znodefs::client::{Client, Operations};
-use znodefs::recipe::subtree::is_acl_pin;
-use znodefs::subtree::absolute;
-use znodefs::{ErrorCode, path};
+use znodefs_client::recipe::subtree::is_acl_pin;
+use znodefs_client::{Client, Operations};
+use znodefs_common::subtree::absolute;
+use znodefs_wire::{ErrorCode, path};
 
 use crate::cli::arguments::parse_path;
 use crate::cli::failure::{Failure, no_node_hint};

@@ -4,10 +4,10 @@ mod batch;
 
 use std::io::{IsTerminal, Write};
 
-use znodefs::client::{Client, Operations};
-use znodefs::program::log;
-use znodefs::wire::role::rule::LOCKS_PATH;
-use znodefs::{ErrorCode, path};
+use znodefs_client::{Client, Operations};
+use znodefs_common::program::log;
+use znodefs_wire::role::rule::LOCKS_PATH;
+use znodefs_wire::{ErrorCode, path};
 
 use self::batch::{Removed, Remover};
 use crate::cli::arguments::parse_path_below_root;

@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 
-use znodefs::client::{Client, Error, Operations};
-use znodefs::{CreateMode, ErrorCode};
+use znodefs_client::{Client, Error, Operations};
+use znodefs_wire::{CreateMode, ErrorCode};
 
 use crate::cli::arguments::{parse_path, read_data};
 use crate::cli::failure::Failure;

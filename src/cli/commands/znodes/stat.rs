@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use znodefs::client::{Client, Operations};
+use znodefs_client::{Client, Operations};
 
 use crate::cli::arguments::parse_path;
 use crate::cli::failure::{Failure, no_node_hint};
@@ -34,7 +34,7 @@ impl StatCommand {
         let stat = client.exists(&self.path, false).await;
         let stat = stat.map_err(|error| Failure::operation(&self.path, error, |_| None))?;
         let Some(mut stat) = stat else {
-            let code = znodefs::ErrorCode::NoNode;
+            let code = znodefs_wire::ErrorCode::NoNode;
             let hint = no_node_hint(&self.path, code).unwrap_or_default();
             return Err(Failure::failed(format!("{}: {code} ({hint})", self.path)));
         };

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::io::{BufWriter, Write};
 
 use bytes::Bytes;
-use znodefs::Stat;
-use znodefs::client::{Client, Error, Operations};
-use znodefs::subtree::WINDOW;
+use znodefs_client::{Client, Error, Operations};
+use znodefs_common::subtree::WINDOW;
+use znodefs_wire::Stat;
 
 use crate::cli::arguments::parse_path;
 use crate::cli::failure::Failure;

@@ -21,11 +21,11 @@ use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use rustix::fs::FlockOperation;
 use rustix::net::RecvFlags;
-use znodefs::claims::Claim;
-use znodefs::mount_request::{ask_leader, check_lock, fencing_token, locks, prepare_lock};
-use znodefs::program::handover::CHECK_INTERVAL;
-use znodefs::recipe::boot_time;
-use znodefs::recipe::lease::Lease;
+use znodefs_client::recipe::boot_time;
+use znodefs_client::recipe::lease::Lease;
+use znodefs_common::claims::Claim;
+use znodefs_common::mount_request::{ask_leader, check_lock, fencing_token, locks, prepare_lock};
+use znodefs_common::program::handover::CHECK_INTERVAL;
 
 use super::place::{Directory, MountId, Status};
 use super::{Context, Error, Result};

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
-use znodefs::mount_request;
-use znodefs::program::mount_table::{MountEntry, parse_containing};
+use znodefs_common::mount_request;
+use znodefs_common::program::mount_table::{MountEntry, parse_containing};
 
 use super::{Context, Error, Result};
 

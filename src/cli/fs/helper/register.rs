@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-use znodefs::file_view::names::split_suffix;
-use znodefs::mount_request::ask_leader;
-use znodefs::recipe::boot_time;
+use znodefs_client::recipe::boot_time;
+use znodefs_common::mount_request::ask_leader;
+use znodefs_file_view::names::split_suffix;
 
 use super::place::{Directory, Status};
 use super::{Context, Error, Result, write};

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use znodefs::recipe::boot_time;
+use znodefs_client::recipe::boot_time;
 
 use super::place::{Directory, MountId};
 use super::{Context, Error, Result};

@@ -14,8 +14,8 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::sys::stat::{Mode, umask};
-use znodefs::file_view::{names, suffix};
-use znodefs::mount_request::{self, TEMPORARY_PREFIX};
+use znodefs_common::mount_request::{self, TEMPORARY_PREFIX};
+use znodefs_file_view::{names, suffix};
 
 use super::place::Directory;
 use super::{Context, Error, Result};

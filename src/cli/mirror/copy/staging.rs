@@ -11,7 +11,7 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::sys::stat::{Mode, fchmod, fstat, mkdirat};
 use nix::unistd::{Gid, Uid, fchown, fchownat, fsync, symlinkat, syncfs};
-use znodefs::file_view::FileKind;
+use znodefs_file_view::FileKind;
 
 use super::state::{STAGING, State, errno};
 use super::subtree::{Subtree, names_in, open_directory};

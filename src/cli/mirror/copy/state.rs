@@ -11,7 +11,7 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat, renameat};
 use nix::sys::stat::{FileStat, Mode, fchmod, fstat, mkdirat};
 use nix::unistd::{UnlinkatFlags, fsync, geteuid, unlinkat};
-use znodefs::program::mounted::is_on_mount;
+use znodefs_common::program::mounted::is_on_mount;
 
 use super::subtree::{has_type, names_in, open_directory, stat_in};
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::links::HeldLinks;
 use crate::cli::mirror::entry::{Action, Loss, Step};

@@ -1,6 +1,6 @@
 //! Tests the plan against a model of a server, with replies that lag behind random writes.
 
-use znodefs::wire::KeeperState;
+use znodefs_wire::KeeperState;
 
 use super::*;
 use crate::cli::mirror::failures::{Failures, Reason};
@@ -22,7 +22,7 @@ struct Rig {
     zxid: i64,
     has_zxids: bool,
     plan: Plan,
-    requests: VecDeque<(znodefs::OpCode, String)>,
+    requests: VecDeque<(znodefs_wire::OpCode, String)>,
     staged: HashMap<u64, (FileKind, Bytes)>,
     copy: Files,
     failures: Failures,
@@ -96,14 +96,15 @@ impl Rig {
         let Some((op_code, znode)) = self.requests.pop_front() else { return false };
         let children = self.nodes.keys().filter(|it| path::parent(it) == Some(&znode));
         let response = self.nodes.get(&znode).cloned().map(|Node { data, is_link, stat }| {
-            let acl = if is_link { znodefs::metadata::open_link() } else { Acl::open() };
+            let acl = if is_link { znodefs_file_view::metadata::open_link() } else { Acl::open() };
             match op_code {
-                znodefs::OpCode::GetAcl => Response::Acl { acl, stat },
-                znodefs::OpCode::GetData => Response::Data { data, stat },
+                znodefs_wire::OpCode::GetAcl => Response::Acl { acl, stat },
+                znodefs_wire::OpCode::GetData => Response::Data { data, stat },
                 _ => Response::Names(children.map(|it| path::name(it).into()).collect()),
             }
         });
-        let is_denied = path::name(&znode) == "unreadable" && op_code != znodefs::OpCode::GetAcl;
+        let is_denied =
+            path::name(&znode) == "unreadable" && op_code != znodefs_wire::OpCode::GetAcl;
         let result =
             if is_denied { Err(ErrorCode::NoAuth) } else { response.ok_or(ErrorCode::NoNode) };
         self.plan.reply(Zxid(self.zxid), result).unwrap();

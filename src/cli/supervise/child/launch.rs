@@ -6,7 +6,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, dup2_stdout};
-use znodefs::program::helper::JOB_KEEPER;
+use znodefs_common::program::helper::JOB_KEEPER;
 
 use crate::cli::supervise::fork::{fork, inheritable};
 use crate::cli::supervise::keeper;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use znodefs::program::handover::TERMINATION_GRACE;
+use znodefs_common::program::handover::TERMINATION_GRACE;
 
 use crate::cli::supervise::protocol::{Notice, Term};
 
@@ -101,7 +101,7 @@ impl Watchdog {
 
 #[cfg(test)]
 mod tests {
-    use znodefs::recipe::lease::Lease;
+    use znodefs_client::recipe::lease::Lease;
 
     use super::*;
 

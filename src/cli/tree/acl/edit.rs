@@ -1,6 +1,6 @@
 //! Changes what one identity may do, and keeps the rest of an ACL. No I/O.
 
-use znodefs::{Acl, Permissions};
+use znodefs_wire::{Acl, Permissions};
 
 /// A change of one identity's permissions.
 #[derive(Clone, Debug)]

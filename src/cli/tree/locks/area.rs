@@ -1,8 +1,9 @@
 //! Creates lock areas, in which mounts treat `mkdir` and other exclusive creations as locks.
 
-use znodefs::client::{Client, Error, Operations};
-use znodefs::recipe::lock::create_parents;
-use znodefs::{ErrorCode, metadata};
+use znodefs_client::recipe::lock::create_parents;
+use znodefs_client::{Client, Error, Operations};
+use znodefs_file_view::metadata;
+use znodefs_wire::ErrorCode;
 
 use super::place::{Found, Usage};
 use crate::cli::failure::Failure;

@@ -7,13 +7,13 @@
 //! znode with an ephemeral *stand-in*, which blocks both waiters and new callers until the client's
 //! session ends.
 
-use znodefs::client::{Client, Error, Operations};
-use znodefs::recipe::contender::Contender;
-use znodefs::recipe::holder_name;
-use znodefs::recipe::lock_directory::HOLDER;
-use znodefs::wire::request::CreateRequest;
-use znodefs::wire::{Request, condition};
-use znodefs::{Acl, CreateMode, ErrorCode, Permissions, metadata, path};
+use znodefs_client::recipe::contender::Contender;
+use znodefs_client::recipe::holder_name;
+use znodefs_client::recipe::lock_directory::HOLDER;
+use znodefs_client::{Client, Error, Operations};
+use znodefs_file_view::metadata;
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::{Acl, CreateMode, ErrorCode, Permissions, Request, condition, path};
 
 use super::place::{Found, queue_of_file};
 use super::{Claim, LockKind, in_order, may_persist, read_claims};

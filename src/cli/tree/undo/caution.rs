@@ -1,9 +1,10 @@
 //! The changes that an undo leaves out, since they could do harm. No I/O.
 
-use znodefs::subtree::is_masked;
-use znodefs::wire::acl::metadata_entry::fields_of;
-use znodefs::wire::role::{self, rule};
-use znodefs::{Acl, Permissions, metadata, path};
+use znodefs_common::subtree::is_masked;
+use znodefs_file_view::metadata;
+use znodefs_wire::acl::metadata_entry::fields_of;
+use znodefs_wire::role::{self, rule};
+use znodefs_wire::{Acl, Permissions, path};
 
 /// Why a znode stays as it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

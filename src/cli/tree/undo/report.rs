@@ -1,7 +1,7 @@
 //! Describes an undo to the user, for both the command and the console.
 
-use znodefs::difference;
-use znodefs::subtree::Change;
+use znodefs_common::difference;
+use znodefs_common::subtree::Change;
 
 use super::Undo;
 use crate::cli::connector::Connector;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use znodefs::mount_request::{ask_leader, check_lock};
+use znodefs_common::mount_request::{ask_leader, check_lock};
 use znodefs_tests::proxy::Severance;
 
 use super::*;

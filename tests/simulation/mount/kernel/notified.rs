@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::Errno;
-use znodefs::file_view::FileKind;
+use znodefs_file_view::FileKind;
 use znodefs_mount::harness::{
     Forget, InodeNo, Kernel, ReplayAction, ReplayCommand, ReplayError, Waiting,
 };

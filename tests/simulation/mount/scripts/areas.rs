@@ -6,7 +6,8 @@ use std::sync::Arc;
 use fuser::Errno;
 use parking_lot::Mutex;
 use znodefs::wire::Request;
-use znodefs::{Acl, Stat, metadata};
+use znodefs::{Acl, Stat};
+use znodefs_file_view::metadata;
 use znodefs_mount::harness::Caller;
 
 use super::{ATTEMPTS_MAX, SCRIPTS};

@@ -77,7 +77,7 @@ async fn a_lock_that_the_servers_refuse_to_delete_is_listed() {
     let mount = Mount::new();
     mount.tree.lose_reply(OpCode::Create2);
     mount.tree.time_out(OpCode::Create2);
-    mount.tree.reject(OpCode::Delete, znodefs::ErrorCode::SystemError);
+    mount.tree.reject(OpCode::Delete, znodefs_wire::ErrorCode::SystemError);
     assert_eq!(mount.mkdir("/l@eph").await, Err(Errno::ETIMEDOUT));
     assert_eq!(listed(&mount).await, 1);
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::yield_now;
-use znodefs::client::Operations;
+use znodefs_client::Operations;
 
 use super::*;
 use crate::fuse::sweep::prune;

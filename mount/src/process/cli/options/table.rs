@@ -60,7 +60,7 @@ const TABLE: &[Row] = &[
         names: "chroot=/app",
         help: ("chroot=PATH", "mount this subtree; overrides a chroot in SOURCE or client.conf"),
         set: |to, given| {
-            let is_valid = znodefs::path::validate(given.value).is_ok();
+            let is_valid = znodefs_wire::path::validate(given.value).is_ok();
             put(&mut to.chroot, Some(is_valid.then(|| given.value.into()).ok_or("not a path")?))
         },
     },
@@ -369,7 +369,7 @@ fn request_length(value: &str) -> Result<usize> {
 }
 
 fn long_time(value: &str) -> Result<Duration> {
-    znodefs::duration::parse(value, LONG_TIME_MAX)
+    znodefs_file_view::duration::parse(value, LONG_TIME_MAX)
         .ok_or("expected a time from 1ms to 365d, such as 10m or 1d")
 }
 
@@ -384,7 +384,7 @@ fn octal_mask(value: &str) -> Result<u16> {
 }
 
 fn seconds(value: &str) -> Result<Duration> {
-    znodefs::duration::parse(value, TIMEOUT_MAX)
+    znodefs_file_view::duration::parse(value, TIMEOUT_MAX)
         .ok_or("expected a time from 1ms to 24h, such as 30 (seconds), 500ms or 2m")
 }
 

@@ -1,6 +1,6 @@
 //! Writes one snapshot to a temporary file, and publishes it once it is complete and durable.
 
-use znodefs::Zxid;
+use znodefs_wire::Zxid;
 
 use super::SnapshotFiles;
 use crate::persistence::disk::{DiskFile, remove_if_exists};

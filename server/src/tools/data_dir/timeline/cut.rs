@@ -2,8 +2,8 @@
 //! the leaders' clocks. If they run backwards after that point, the answer is ambiguous and an
 //! error is returned. No I/O.
 
-use znodefs::Zxid;
-use znodefs::timestamp::format_time;
+use znodefs_common::timestamp::format_time;
+use znodefs_wire::Zxid;
 
 /// The tolerated clock skew between two leaders.
 const SKEW_MS: i64 = 1_000;

@@ -3,11 +3,11 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use znodefs::history::Moment;
-use znodefs::{Zxid, path};
+use znodefs_common::history::Moment;
 use znodefs_core::codec;
 use znodefs_core::tree::{DataTree, RestoreError, SubtreeSelection, TreeRestorer};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
+use znodefs_wire::{Zxid, path};
 
 use super::cut::TimeCutoff;
 use crate::persistence::history::HISTORY_PREFIX;

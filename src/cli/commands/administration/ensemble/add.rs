@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use znodefs::client::{Client, ConnectString};
-use znodefs::wire::role::Role;
-use znodefs::wire::role::rule::{GROUPS_MAX, Group};
+use znodefs_client::{Client, ConnectString};
+use znodefs_wire::role::Role;
+use znodefs_wire::role::rule::{GROUPS_MAX, Group};
 
 use super::super::reconfig::ReconfigCommand;
 use super::administrator::{

@@ -4,8 +4,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use znodefs::client::Client;
-use znodefs::wire::role::Role;
+use znodefs_client::Client;
+use znodefs_wire::role::Role;
 
 use super::super::config;
 use crate::cli::arguments::parse_duration;
@@ -47,7 +47,7 @@ fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
 
 /// Formats seconds since 1970.
 pub fn format_time(seconds: i64) -> String {
-    znodefs::timestamp::format_time(seconds.saturating_mul(1000)).replace(".000Z", "Z")
+    znodefs_common::timestamp::format_time(seconds.saturating_mul(1000)).replace(".000Z", "Z")
 }
 
 pub fn say(text: impl std::fmt::Display) -> Result<(), Failure> {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use serde::Serialize;
-use znodefs::wire::role::rule::Group;
+use znodefs_wire::role::rule::Group;
 
 use super::administrator::{format_time, say, warn_of_unlisted};
 use crate::cli::failure::Failure;

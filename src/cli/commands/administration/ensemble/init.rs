@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use znodefs::wire::role::Role;
+use znodefs_wire::role::Role;
 
 use super::administrator::{Lifetime, say, say_join};
 use crate::cli::failure::{Failure, print_message};

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use nix::unistd::User;
 use tempfile::NamedTempFile;
-use znodefs::wire::role::Role;
+use znodefs_wire::role::Role;
 
 use super::administrator::{format_time, say};
 use crate::cli::arguments::parse_path;

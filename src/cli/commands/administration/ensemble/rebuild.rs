@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use znodefs::wire::role::Role;
+use znodefs_wire::role::Role;
 
 use super::administrator::{Lifetime, say};
 use crate::cli::connector::Given;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use znodefs::wire::role::Role;
+use znodefs_wire::role::Role;
 
 use super::administrator::{Lifetime, format_time, say, say_join, warn_of_unlisted};
 use crate::cli::failure::{Failure, print_message};

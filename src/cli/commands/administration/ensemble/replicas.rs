@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use znodefs::client::{Client, ConnectString, Delivery, Error, Operations};
-use znodefs::wire::membership::{Member, ServerId, parse_members};
-use znodefs::wire::role::rule;
-use znodefs::{ErrorCode, Zxid};
+use znodefs_client::{Client, ConnectString, Delivery, Error, Operations};
+use znodefs_wire::membership::{Member, ServerId, parse_members};
+use znodefs_wire::role::rule;
+use znodefs_wire::{ErrorCode, Zxid};
 
 use crate::cli::commands::administration::config;
 use crate::cli::connector::{self, Connector};

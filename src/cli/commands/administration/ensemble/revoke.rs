@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use znodefs::client::{Client, Error, Operations};
-use znodefs::wire::role::REVOKED_PATH;
-use znodefs::wire::role::revocation::{entry_data, issuer_in, subject_entry};
-use znodefs::{Acl, CreateMode, ErrorCode, Permissions, path};
+use znodefs_client::{Client, Error, Operations};
+use znodefs_wire::role::REVOKED_PATH;
+use znodefs_wire::role::revocation::{entry_data, issuer_in, subject_entry};
+use znodefs_wire::{Acl, CreateMode, ErrorCode, Permissions, path};
 
 use super::administrator::{read_members, say, warn_of_unlisted};
 use super::replicas::Replicas;

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use znodefs::wire::Request;
-use znodefs::wire::membership::ServerId;
-use znodefs::{Epoch, ErrorCode, Zxid};
+use znodefs_wire::membership::ServerId;
+use znodefs_wire::{Epoch, ErrorCode, Request, Zxid};
 
 use super::replicas::{Replica, Replicas};
 use crate::cli::arguments::parse_wait;

@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
-use znodefs::ErrorCode;
-use znodefs::SessionId;
-use znodefs::client::{Operations, Reply};
-use znodefs::wire::{Request, Response, TreeDigest};
+use znodefs_client::{Operations, Reply};
+use znodefs_wire::{ErrorCode, Request, Response, SessionId, TreeDigest};
 
 use super::replicas::{Replica, Replicas};
 use crate::cli::arguments::parse_wait;
@@ -169,7 +167,7 @@ fn difference(digests: &[(String, TreeDigest)]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use znodefs::Zxid;
+    use znodefs_wire::Zxid;
 
     use super::*;
 

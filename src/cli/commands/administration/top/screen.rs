@@ -10,9 +10,9 @@ use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, Ke
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
-use znodefs::client::{Client, Delivery, Operations};
-use znodefs::wire::AddWatchMode;
-use znodefs::wire::filter::MARKER_PREFIX;
+use znodefs_client::{Client, Delivery, Operations};
+use znodefs_wire::AddWatchMode;
+use znodefs_wire::filter::MARKER_PREFIX;
 
 use super::TopCommand;
 use super::dashboard::Dashboard;

@@ -8,10 +8,9 @@
 use std::collections::HashSet;
 
 use tokio::task::JoinSet;
-use znodefs::client::{Client, Error, Operations};
-use znodefs::recipe::subtree::WINDOW;
-use znodefs::wire::OpCode;
-use znodefs::{ErrorCode, Stat};
+use znodefs_client::recipe::subtree::WINDOW;
+use znodefs_client::{Client, Error, Operations};
+use znodefs_wire::{ErrorCode, OpCode, Stat};
 
 use crate::cli::tree::ancestry;
 use crate::cli::tree::remove::remove_subtree;

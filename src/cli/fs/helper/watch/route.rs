@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use znodefs::file_view::names::split_suffix;
+use znodefs_file_view::names::split_suffix;
 
 use crate::cli::fs::helper::place::{Directory, LINKS_MAX, is_in_proc};
 use crate::cli::fs::helper::{Context, Result};

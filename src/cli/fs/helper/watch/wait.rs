@@ -11,8 +11,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use nix::errno::Errno;
-use znodefs::file_view::names::DATA;
-use znodefs::mount_request::{catch_up, is_temporary};
+use znodefs_common::mount_request::{catch_up, is_temporary};
+use znodefs_file_view::names::DATA;
 
 use super::route::Route;
 use super::{Follower, View, missing_events};

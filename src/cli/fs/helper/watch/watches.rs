@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, Reader, WatchFlags};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
-use znodefs::mount_request::is_temporary;
+use znodefs_common::mount_request::is_temporary;
 
 use super::interests::{Interests, Part, WatchId};
 use super::route::Route;

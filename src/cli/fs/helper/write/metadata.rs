@@ -8,7 +8,7 @@ use std::path::Path;
 use nix::unistd::getegid;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{XattrFlags, lgetxattr, llistxattr, lsetxattr};
-use znodefs::mount_request;
+use znodefs_common::mount_request;
 
 use crate::cli::fs::helper::{Context, Error, Result};
 

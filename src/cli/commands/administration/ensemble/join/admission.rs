@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use znodefs::client::{Client, ConnectString, four_letter_word};
-use znodefs::tls::errors;
+use znodefs_client::tls::errors;
+use znodefs_client::{Client, ConnectString, four_letter_word};
 
 use super::super::administrator::read_members;
 use crate::cli::connector::{Given, Settings};
@@ -113,7 +113,7 @@ async fn verdict(settings: &Settings) -> Verdict {
             let answer = four_letter_word((&host, port), "srvr", tls.as_ref());
             match tokio::time::timeout(LIMIT, answer).await {
                 Ok(Ok(text)) if !text.is_empty() => Verdict::Accepted,
-                Ok(Err(error)) if errors::kind(&error) == znodefs::client::FailureKind::Revoked => {
+                Ok(Err(error)) if errors::kind(&error) == znodefs_client::FailureKind::Revoked => {
                     Verdict::Revoked
                 }
                 _ => Verdict::Unknown,

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use znodefs::program::mount_table::is_of_dead_mount;
+use znodefs_common::program::mount_table::is_of_dead_mount;
 
 use crate::cli::failure::Failure;
 use crate::cli::setup::files::{self, cannot};

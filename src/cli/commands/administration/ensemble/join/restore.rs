@@ -6,7 +6,7 @@ use std::process::Command;
 
 use openssl::sha::sha256;
 use tempfile::NamedTempFile;
-use znodefs::program::dry_run;
+use znodefs_common::program::dry_run;
 
 use crate::cli::failure::Failure;
 use crate::cli::setup::bundle::Bundle;
