@@ -8,3 +8,4 @@ pub(crate) mod environment;
 pub(crate) mod mailbox;
 pub(crate) mod resolver;
 pub(crate) mod runtime;
+pub(crate) mod shell;

@@ -15,10 +15,11 @@ use znodefs_common::program::{descriptors, help, memory, output, service_manager
 
 use crate::config::{ConfigError, LoadedConfig, ServerConfig};
 use crate::error::StartError;
+use crate::error::tool::ToolError;
 use crate::monitoring::status_line;
 use crate::persistence::StorageError;
 use crate::server::Server;
-use crate::tools::{self, Tool, ToolError};
+use crate::tools::{self, Tool};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -1,4 +1,7 @@
-//! The errors that prevent a replica from starting, and those that stop a running one.
+//! The errors that prevent a replica from starting, and those that stop a running one. `tool`
+//! has those of the commands that read its files.
+
+pub(crate) mod tool;
 
 use std::io;
 use std::net::SocketAddr;

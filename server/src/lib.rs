@@ -15,10 +15,12 @@
 mod base;
 pub mod cli;
 mod config;
+mod data_dir;
 mod ensemble;
 mod error;
 #[cfg(feature = "harness")]
 pub mod harness;
+mod history;
 mod link;
 mod monitoring;
 mod net;

@@ -17,6 +17,7 @@ use crate::base::address;
 use crate::base::environment::Environment;
 use crate::config::ServerConfig;
 use crate::config::client_tls::PortSecurity;
+use crate::data_dir::location::Location;
 use crate::ensemble::{self, CoreResult, RecoveredMember};
 use crate::error::{FatalError, StartError};
 use crate::monitoring::admin::{self, HttpRoutes};
@@ -35,7 +36,6 @@ use crate::shared::clients::ClientLog;
 use crate::shared::connection::Phase;
 use crate::shared::core_event::CoreEvent;
 use crate::tools::check_zookeeper_writes;
-use crate::tools::data_dir::location::Location;
 
 /// Time limit for answering pending requests at shutdown, which should end within two seconds.
 const CONNECTIONS_STOP_LIMIT: Duration = Duration::from_millis(1_600);

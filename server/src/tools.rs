@@ -1,19 +1,17 @@
 //! Subcommands of `znoded` for inspection, backup and repair, one module for each. Most work on the
 //! files of a replica; `backup::download` and `restore::online` are clients of a running one. None
-//! starts a replica. A running replica uses `history` to answer its clients' history queries.
+//! starts a replica.
 //!
-//! They share `data_dir`, which reads and rebuilds the files of a replica, `zookeeper`, which knows
+//! They share `rebuild`, which checks and rebuilds the files of a replica, `zookeeper`, which knows
 //! those of Apache ZooKeeper, and `report`, which prints.
 
 pub(crate) mod backup;
 mod credentials;
-pub(crate) mod data_dir;
-mod error;
 mod export;
-mod file_type;
-pub(crate) mod history;
+mod history;
 mod import;
 mod inspect;
+mod rebuild;
 mod recover;
 mod repair;
 mod report;
@@ -24,7 +22,7 @@ mod zookeeper;
 
 use clap::Subcommand;
 
-pub(crate) use error::ToolError;
+use crate::error::tool::ToolError;
 #[cfg(feature = "harness")]
 pub use restore::simulated::SimulatedBackup;
 pub(crate) use zookeeper::later_writes::check as check_zookeeper_writes;

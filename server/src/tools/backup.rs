@@ -18,14 +18,14 @@ use znodefs_core::tree::DataTree;
 use znodefs_wire::Zxid;
 
 use super::credentials::CredentialArguments;
-use super::data_dir::location::{Location, open_parent, require_content};
-use super::data_dir::plan::{RepairAction, RepairPlan, plan};
-use super::data_dir::standing::{Standing, has_peers};
-use super::data_dir::state;
-use super::data_dir::survey::{Survey, TreeSize, load_snapshot, own_ensemble_id};
-use super::data_dir::timeline::{Timeline, is_future};
-use super::error::{ToolError, cannot_write};
+use super::rebuild::plan::{RepairAction, RepairPlan, plan};
+use super::rebuild::state;
+use super::rebuild::survey::{Survey, TreeSize, load_snapshot, own_ensemble_id};
 use super::report::say;
+use crate::data_dir::freshness::{Freshness, has_peers};
+use crate::data_dir::location::{Location, open_parent, require_content};
+use crate::error::tool::{ToolError, cannot_write};
+use crate::history::timeline::{Timeline, is_future};
 use crate::persistence::snapshot::snapshot_name;
 use crate::persistence::{Disk, Disks, EnsembleId, FileDisk, SnapshotFiles, SnapshotInfo};
 
@@ -177,8 +177,8 @@ pub(crate) fn back_up(
     let mut warning = None;
     if has_peers(&*disks.data) {
         let logged = tree.last_applied();
-        let standing = Standing::wait(location, identity.ensemble_id, logged);
-        if let Some(doubt) = standing.doubt().filter(|_| !accepts_stale) {
+        let freshness = Freshness::wait(location, identity.ensemble_id, logged);
+        if let Some(doubt) = freshness.doubt().filter(|_| !accepts_stale) {
             return Err(ToolError::Failed(format!(
                 "no backup was made: {doubt} (use a member that serves, or `znoded backup \
                  --accept-stale` on this one)"
@@ -186,13 +186,13 @@ pub(crate) fn back_up(
         }
         // A later leader may have dropped the end of the log.
         let is_doubtful =
-            standing.has_proposals || standing.committed.zxid.epoch() != logged.epoch();
+            freshness.has_proposals || freshness.committed.zxid.epoch() != logged.epoch();
         // After a crash the end stays, since it may have been acknowledged.
-        if is_doubtful && standing.is_exact() {
+        if is_doubtful && freshness.is_exact() {
             drop(tree);
-            tree = Timeline::read(&disks, Some(&standing))?.spans[0].rebuild(Zxid(i64::MAX))?;
+            tree = Timeline::read(&disks, Some(&freshness))?.spans[0].rebuild(Zxid(i64::MAX))?;
         }
-        warning = standing.warning(if standing.is_exact() { "left out" } else { "included" });
+        warning = freshness.warning(if freshness.is_exact() { "left out" } else { "included" });
     }
     Ok(Backup { warning, ..write_and_verify(file, identity.ensemble_id, &tree)? })
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use clap::Args;
 use znodefs_client::credential::Credential;
 
-use super::error::ToolError;
+use crate::error::tool::ToolError;
 
 /// The advice for ensembles without an admin server or a password, such as generated ones.
 pub(crate) const LOCAL_BACKUP: &str =

@@ -11,14 +11,14 @@ use znodefs_wire::role::{self, rule};
 use znodefs_wire::{Acl, Epoch};
 
 use super::zookeeper::snapshot;
+use crate::data_dir::location::Location;
+use crate::error::tool::ToolError;
 use crate::persistence::directories::{APACHE_DIRECTORY_NAME, apache_data};
 use crate::persistence::disk::file::{create_data_dir, sync_with_ancestors};
 use crate::persistence::snapshot::snapshot_name;
 use crate::tools::backup::consistent_state;
-use crate::tools::data_dir::location::Location;
-use crate::tools::data_dir::state::{give_to_owner_of, write_my_id};
-use crate::tools::data_dir::survey::TreeSize;
-use crate::tools::error::ToolError;
+use crate::tools::rebuild::state::{give_to_owner_of, write_my_id};
+use crate::tools::rebuild::survey::TreeSize;
 use crate::tools::report::say;
 
 /// The default of ZooKeeper's `jute.maxbuffer`.

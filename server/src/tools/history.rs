@@ -1,14 +1,4 @@
-//! Reads the history of the tree, for `znoded history`, and for the clients of a running replica
-//! (`online`). Both get their changes from `listing`. `viewer` and `fates` decide what a client may
-//! see.
-
-mod authors;
-mod fates;
-mod listing;
-mod online;
-mod pipe;
-mod state;
-mod viewer;
+//! `znoded history`: prints the changes at and below a znode from the files of a replica.
 
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
@@ -19,14 +9,12 @@ use znodefs_common::program::{log, mounted};
 use znodefs_common::timestamp::format_time;
 use znodefs_wire::Zxid;
 
-use super::data_dir::location::Location;
-use super::data_dir::timeline::{Timeline, describe_gap};
-use super::error::ToolError;
 use super::report::describe::parse_path;
+use crate::data_dir::location::Location;
+use crate::error::tool::ToolError;
+use crate::history::listing::Listing;
+use crate::history::timeline::{Timeline, describe_gap};
 use crate::shared::clients;
-use listing::Listing;
-pub(crate) use online::{Asker, start};
-pub(crate) use pipe::{Answer, Part};
 
 /// The bytes of changes in memory. With less, a log of large values would be read many times.
 const KEPT_LENGTH_MAX: usize = 512 << 20;

@@ -17,14 +17,15 @@ use znodefs_core::tree::DataTree;
 use znodefs_core::txn::Txn;
 use znodefs_wire::{Epoch, Zxid};
 
-use super::data_dir::location::{Location, open_parent};
-use super::data_dir::log_scan::{self, ScannedSegment, SegmentEnd, SegmentHeader};
-use super::data_dir::plan::{RepairAction, RepairPlan, plan};
-use super::data_dir::state;
-use super::data_dir::survey::{self, Epochs, SnapshotState, Survey, SurveyedSnapshot};
-use super::data_dir::timeline::Timeline;
-use super::error::ToolError;
+use super::rebuild::log_scan::{self, ScannedSegment, SegmentEnd, SegmentHeader};
+use super::rebuild::plan::{RepairAction, RepairPlan, plan};
+use super::rebuild::state;
+use super::rebuild::survey::{self, Epochs, SnapshotState, Survey, SurveyedSnapshot};
 use super::report::describe;
+use crate::data_dir::location::{Location, open_parent};
+use crate::error::tool::ToolError;
+use crate::history::changes;
+use crate::history::timeline::Timeline;
 use crate::persistence::files::outvoted;
 use crate::persistence::{Disk, EnsembleId, ReplicaIdentity};
 
@@ -395,7 +396,7 @@ impl Inspection<'_> {
         let with_data = self.arguments.data;
         let mark = if is_after { "  [after damage]" } else { "" };
         if let Some(prefix) = &self.arguments.path
-            && !describe::changed_paths(txn).iter().any(|path| describe::is_below(path, prefix))
+            && !changes::changed_paths(txn).iter().any(|path| describe::is_below(path, prefix))
         {
             return Ok(());
         }

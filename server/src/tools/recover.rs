@@ -6,15 +6,15 @@ use std::path::PathBuf;
 use clap::Args;
 use znodefs_wire::Epoch;
 
-use super::data_dir::location::Location;
-use super::data_dir::origin;
-use super::data_dir::plan::{RepairAction, RepairPlan, plan};
-use super::data_dir::state::{self, Installation, NewDirectory};
-use super::data_dir::survey::{Survey, TreeSize};
-use super::error::ToolError;
+use super::rebuild::origin;
+use super::rebuild::plan::{RepairAction, RepairPlan, plan};
+use super::rebuild::state::{self, Installation, NewDirectory};
+use super::rebuild::survey::{Survey, TreeSize};
 use super::repair::loss;
 use super::report::say;
 use super::report::timestamp;
+use crate::data_dir::location::Location;
+use crate::error::tool::ToolError;
 use crate::persistence::ReplicaIdentity;
 use crate::persistence::disk::file::DIRECTORY_NAME;
 

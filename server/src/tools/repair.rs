@@ -9,14 +9,14 @@ use znodefs_core::codec;
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::Txn;
 
-use super::data_dir::location::Location;
-use super::data_dir::log_scan::SegmentEnd;
-use super::data_dir::plan::{RepairAction, RepairPlan, plan};
-use super::data_dir::state::{self, LostTxns};
-use super::data_dir::survey::{Survey, TreeSize};
-use super::error::ToolError;
+use super::rebuild::log_scan::SegmentEnd;
+use super::rebuild::plan::{RepairAction, RepairPlan, plan};
+use super::rebuild::state::{self, LostTxns};
+use super::rebuild::survey::{Survey, TreeSize};
 use super::report::say;
 use super::report::timestamp;
+use crate::data_dir::location::Location;
+use crate::error::tool::ToolError;
 use crate::persistence::disk::{Disk, DiskError};
 use crate::persistence::file_header::HEADER_LENGTH;
 use crate::persistence::files::committed::COMMITTED_NAME;
@@ -103,7 +103,7 @@ pub(crate) fn run(arguments: &RepairArguments) -> Result<(), ToolError> {
     Ok(())
 }
 
-impl std::fmt::Display for super::data_dir::plan::Damage {
+impl std::fmt::Display for super::rebuild::plan::Damage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.offset {
             Some(offset) => {

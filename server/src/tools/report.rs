@@ -9,12 +9,11 @@ pub(super) mod timestamp;
 
 use std::fmt::Display;
 use std::io;
-use std::path::Path;
 use std::sync::OnceLock;
 
 use znodefs_common::program::output;
 
-use crate::tools::error::ToolError;
+use crate::error::tool::ToolError;
 
 /// The first error when writing to standard output.
 static FAILURE: OnceLock<io::Error> = OnceLock::new();
@@ -32,12 +31,6 @@ pub(crate) fn line(text: impl Display) {
     {
         let _ = FAILURE.set(error);
     }
-}
-
-/// Quotes a path for a command that the user will copy.
-pub(crate) fn shell_word(path: &Path) -> String {
-    let path = path.to_string_lossy();
-    shlex::try_quote(&path).map_or_else(|_| path.to_string(), String::from)
 }
 
 /// Reports an output error after a tool has finished. It is fatal if the output was the tool's only

@@ -9,9 +9,9 @@ use znodefs_core::tree::DataTree;
 use znodefs_core::txn::{Txn, TxnBody, TxnChange, TxnOrigin};
 use znodefs_wire::{Acl, Epoch, SessionId, Zxid};
 
-use super::data_dir::plan::{RepairAction, RepairPlan, plan};
-use super::data_dir::state;
-use super::data_dir::survey::{SnapshotState, Survey};
+use super::rebuild::plan::{RepairAction, RepairPlan, plan};
+use super::rebuild::state;
+use super::rebuild::survey::{SnapshotState, Survey};
 use super::repair;
 use crate::persistence::file_header::HEADER_LENGTH;
 use crate::persistence::{
@@ -104,7 +104,7 @@ fn survey_and_plan(disk: &MemoryDisk) -> (Survey, RepairPlan) {
 /// Returns the offset of transaction `counter` in a segment.
 fn offset_of(disk: &MemoryDisk, name: &str, counter: u32) -> u64 {
     let mut found = None;
-    super::data_dir::log_scan::scan(disk, name, None, |scanned| {
+    super::rebuild::log_scan::scan(disk, name, None, |scanned| {
         if scanned.record.zxid == zxid(counter) {
             found = Some(scanned.record.offset);
         }
@@ -291,7 +291,7 @@ fn a_damaged_segment_header_loses_nothing() {
 #[test]
 fn ending_sessions_deletes_their_ephemerals() {
     let mut tree = tree_at(20);
-    super::data_dir::origin::begin(&mut tree, Epoch(2), [0; 6]);
+    super::rebuild::origin::begin(&mut tree, Epoch(2), [0; 6]);
     assert_eq!((tree.session_count(), tree.ephemerals_count()), (0, 0));
     assert_eq!(tree.last_applied(), Zxid::new(Epoch(2), 0));
     assert!(tree.node("/n7").is_none() && tree.node("/n8").is_some());

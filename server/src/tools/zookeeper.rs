@@ -23,7 +23,7 @@ mod tests;
 pub fn read_zookeeper_directory(
     data_dir: &std::path::Path,
     accepts_damage: bool,
-) -> Result<znodefs_core::tree::DataTree, super::ToolError> {
+) -> Result<znodefs_core::tree::DataTree, crate::error::tool::ToolError> {
     let files = directory::ServerFiles::find(data_dir, None)?;
     Ok(state::rebuild(&files, accepts_damage)?.tree)
 }

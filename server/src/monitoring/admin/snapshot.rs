@@ -22,9 +22,9 @@ use tracing::{info, warn};
 
 use super::authorisation::require_superuser;
 use super::{Body, failure};
+use crate::data_dir::location::Location;
 use crate::shared::SharedState;
 use crate::tools::backup::{self, Backup};
-use crate::tools::data_dir::location::Location;
 
 const COMMAND: &str = "snapshot";
 /// Bytes handed over at once.

@@ -6,8 +6,8 @@ use znodefs_common::history::{NEXT_PATH, PREFIX, Query};
 use znodefs_wire::ErrorCode;
 
 use super::{ClientConnection, reserved_path};
+use crate::history::{self, Answer, Asker, Part};
 use crate::shared::connection::RawRequest;
-use crate::tools::history::{self, Answer, Asker, Part};
 
 /// The last query of a connection.
 #[derive(Default)]

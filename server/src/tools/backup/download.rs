@@ -14,8 +14,8 @@ use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
+use crate::error::tool::{ToolError, cannot_write};
 use crate::tools::credentials::LOCAL_BACKUP;
-use crate::tools::error::{ToolError, cannot_write};
 use crate::tools::report::progress::Progress;
 
 /// Timeout for the response and for each part of it.

@@ -7,7 +7,7 @@ use znodefs_core::tree::{DataTree, NodeRef};
 
 use super::InspectArguments;
 use super::output::Output;
-use crate::tools::error::ToolError;
+use crate::error::tool::ToolError;
 use crate::tools::report::describe::{self, is_below};
 
 /// A znode on the path of the depth-first traversal.

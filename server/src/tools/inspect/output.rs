@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, Stdout, Write};
 use serde_json::Value;
 use znodefs_client::escape;
 
-use crate::tools::error::ToolError;
+use crate::error::tool::ToolError;
 
 /// Buffered standard output in one of two formats.
 pub(crate) struct Output {

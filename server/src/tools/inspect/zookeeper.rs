@@ -6,10 +6,10 @@ use serde_json::json;
 use znodefs_wire::Epoch;
 
 use super::Inspection;
+use crate::error::tool::ToolError;
 use crate::persistence::directories::{APACHE_DIRECTORY_NAME, apache_data};
 use crate::persistence::disk::file::DIRECTORY_NAME;
-use crate::tools::data_dir::survey::TreeSize;
-use crate::tools::error::ToolError;
+use crate::tools::rebuild::survey::TreeSize;
 use crate::tools::report::progress::Progress;
 use crate::tools::zookeeper::directory::{DataFile, ServerFiles};
 use crate::tools::zookeeper::process::user_of;

@@ -8,7 +8,7 @@ use znodefs_common::subtree::{Checked, WriteError, Writer};
 use znodefs_wire::ErrorCode;
 
 use super::online::permission_hint;
-use crate::tools::error::ToolError;
+use crate::error::tool::ToolError;
 use crate::tools::report::progress::Progress;
 
 /// Attempts in a row that get no further.

@@ -6,10 +6,10 @@ use std::path::Path;
 use znodefs_core::tree::ZOOKEEPER_PATH;
 use znodefs_wire::{Zxid, path};
 
+use crate::data_dir::location::Location;
+use crate::error::tool::ToolError;
 use crate::persistence::{EnsembleId, ReplicaIdentity};
 use crate::tools::backup::consistent_state;
-use crate::tools::data_dir::location::Location;
-use crate::tools::error::ToolError;
 
 /// The ensemble that a backup comes from, and the one that restoring it creates.
 pub(super) struct RestoreLineage {

@@ -5,7 +5,7 @@ use znodefs_common::connection::ClientConfig;
 use znodefs_common::subtree::has_role;
 
 use super::RestoreArguments;
-use crate::tools::error::ToolError;
+use crate::error::tool::ToolError;
 
 /// The ensemble to restore into.
 pub(crate) struct RestoreTarget {

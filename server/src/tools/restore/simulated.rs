@@ -5,10 +5,10 @@ use std::sync::Arc;
 use znodefs_core::tree::DataTree;
 
 use crate::persistence::{Disk, Disks, EnsembleId, ReplicaIdentity};
-use crate::tools::data_dir::origin;
-use crate::tools::data_dir::plan::plan;
-use crate::tools::data_dir::state::{self, NewDirectory};
-use crate::tools::data_dir::survey::Survey;
+use crate::tools::rebuild::origin;
+use crate::tools::rebuild::plan::plan;
+use crate::tools::rebuild::state::{self, NewDirectory};
+use crate::tools::rebuild::survey::Survey;
 
 /// A backup in memory.
 pub struct SimulatedBackup {

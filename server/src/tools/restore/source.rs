@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use znodefs_core::tree::DataTree;
 
+use crate::data_dir::file_type::gzip::{self, Gunzip};
+use crate::data_dir::file_type::{FileType, HEAD_LENGTH};
+use crate::error::tool::ToolError;
 use crate::persistence::{EnsembleId, SnapshotInfo};
 use crate::tools::backup::{ensemble_of, load};
-use crate::tools::error::ToolError;
-use crate::tools::file_type::gzip::{self, Gunzip};
-use crate::tools::file_type::{FileType, HEAD_LENGTH};
 
 /// The contents of a backup.
 pub(super) struct LoadedBackup {

@@ -10,7 +10,7 @@ use super::attempts::Attempts;
 use super::contents::Contents;
 use super::online::{has_scheme, permission_hint};
 use super::summary::Summary;
-use crate::tools::error::ToolError;
+use crate::error::tool::ToolError;
 use crate::tools::report::say;
 
 /// The subtree to restore. The client's chroot applies to the backup too.

@@ -12,7 +12,7 @@ use super::contents::Contents;
 use super::online::{RestoreTarget, has_scheme};
 use super::subtree::select;
 use super::summary::Summary;
-use crate::tools::error::ToolError;
+use crate::error::tool::ToolError;
 use crate::tools::report::say;
 
 pub(super) async fn restore(

@@ -11,9 +11,9 @@ use znodefs_wire::{Epoch, Zxid};
 
 use super::snapshot;
 use super::stream::RecordStream;
+use crate::data_dir::location::{Location, require_configuration};
+use crate::error::tool::ToolError;
 use crate::persistence::directories::{APACHE_DIRECTORY_NAME, is_same};
-use crate::tools::data_dir::location::{Location, require_configuration};
-use crate::tools::error::ToolError;
 use crate::tools::report::progress::Progress;
 
 /// A snapshot or log.

@@ -26,12 +26,13 @@ use znodefs_wire::{SessionId, Zxid, path};
 use super::directory::{DataFile, logs_in};
 use super::log;
 use super::state::needed;
+use crate::base::shell::shell_word;
 use crate::config::ServerConfig;
+use crate::history::changes::changed_path;
 use crate::persistence::directories::{APACHE_DIRECTORY_NAME, is_same};
 use crate::persistence::disk::file::DIRECTORY_NAME;
 use crate::persistence::{Storage, StorageError};
-use crate::tools::report::describe::changed_path;
-use crate::tools::report::{shell_word, timestamp};
+use crate::tools::report::timestamp;
 
 /// Limits how long ZooKeeper's logs delay a start.
 const READ_BYTES_MAX: u64 = 1 << 30;

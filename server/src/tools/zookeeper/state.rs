@@ -13,8 +13,8 @@ use super::log;
 use super::records::LoggedTxn;
 use super::snapshot::{self, ZooKeeperSnapshot};
 use super::stream::{FileError, RecordStream};
+use crate::error::tool::ToolError;
 use crate::persistence::log::format::may_follow;
-use crate::tools::error::ToolError;
 use crate::tools::report::progress::Progress;
 
 /// The state of a server.

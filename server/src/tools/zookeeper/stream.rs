@@ -11,8 +11,8 @@ use znodefs_core::codec::RECORD_LENGTH_MAX;
 use znodefs_wire::{Decoder, WireError};
 
 use super::snappy::SnappyReader;
-use crate::tools::file_type::SNAPPY_MAGIC;
-use crate::tools::file_type::gzip::{self, Gunzip};
+use crate::data_dir::file_type::SNAPPY_MAGIC;
+use crate::data_dir::file_type::gzip::{self, Gunzip};
 use crate::tools::report::progress::Progress;
 
 /// Bytes read at once.

@@ -12,8 +12,9 @@ use znodefs_common::program::log;
 use znodefs_core::tree::DataTree;
 use znodefs_wire::Zxid;
 
-use super::location::Location;
-use super::standing::{Standing, has_peers};
+use crate::data_dir::freshness::{Freshness, has_peers};
+use crate::data_dir::location::Location;
+use crate::error::tool::ToolError;
 use crate::persistence::file_header::FileKind;
 use crate::persistence::history::{HISTORY_PREFIX, header};
 use crate::persistence::log::index::parse_segment_name;
@@ -21,7 +22,6 @@ use crate::persistence::snapshot::parse_snapshot_name;
 use crate::persistence::{
     CommittedPosition, Disk, Disks, EnsembleId, ReplicaIdentity, SnapshotInfo, SnapshotReader,
 };
-use crate::tools::error::ToolError;
 use span::either_name;
 pub(crate) use span::{Budget, Span, concerns};
 
@@ -101,18 +101,21 @@ impl Timeline {
         }
         // Damage at the end does not concern questions about earlier times.
         let last = logged.spans[0].newest().map_or(Zxid::ZERO, |(zxid, _)| zxid);
-        Timeline::read(&disks, Some(&Standing::wait(location, logged.ensemble_id, last)))
+        Timeline::read(&disks, Some(&Freshness::wait(location, logged.ensemble_id, last)))
     }
 
-    /// Ends with the last commit of a member's `standing`, or else with the log.
-    pub(crate) fn read(disks: &Disks, standing: Option<&Standing>) -> Result<Timeline, ToolError> {
+    /// Ends with the last commit of a member's `freshness`, or else with the log.
+    pub(crate) fn read(
+        disks: &Disks,
+        freshness: Option<&Freshness>,
+    ) -> Result<Timeline, ToolError> {
         let shown = disks.data.path().display();
         let identity = ReplicaIdentity::read(&*disks.data)?;
         let identity = identity
             .ok_or_else(|| ToolError::DataDirectory(format!("{shown} contains no data yet")))?;
         let ensemble_id = identity.ensemble_id;
         let recorded = || CommittedPosition::read(&*disks.data, ensemble_id);
-        let committed = standing.map_or_else(recorded, |standing| standing.committed);
+        let committed = freshness.map_or_else(recorded, |freshness| freshness.committed);
         let span = |number, files: Generation| {
             Span::new(disks, ensemble_id, number, files.snapshots, files.segments)
         };
@@ -126,7 +129,7 @@ impl Timeline {
         if committed.synced {
             current.required = last;
         }
-        if standing.is_some() {
+        if freshness.is_some() {
             current.end_with(last);
         }
         current.is_newest = true;
@@ -136,7 +139,7 @@ impl Timeline {
             files.segments.retain(|(_, name)| disks.log.exists(name).is_ok_and(|exists| !exists));
             spans.extend(span(number, files).and_then(Span::up_to_end_of_log));
         }
-        let warning = standing.and_then(|standing| standing.warning("left out"));
+        let warning = freshness.and_then(|freshness| freshness.warning("left out"));
         Ok(Timeline { ensemble_id, spans, warning })
     }
 

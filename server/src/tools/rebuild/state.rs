@@ -15,18 +15,20 @@ use znodefs_core::tree::{DataTree, SnapshotCursor};
 use znodefs_core::txn::Txn;
 use znodefs_wire::{Epoch, Zxid};
 
-use super::location::{Location, my_id_in};
 use super::log_scan;
 use super::origin::Nonce;
 use super::plan::RepairPlan;
 use super::survey::{Survey, load_snapshot};
+use crate::base::shell::shell_word;
+use crate::data_dir::location::{Location, my_id_in};
+use crate::error::tool::ToolError;
+use crate::history::changes;
 use crate::persistence::disk::file::DIRECTORY_NAME;
 use crate::persistence::files::optional::IMPORTED_SESSIONS;
 use crate::persistence::{
     Disk, Disks, EpochFiles, FileDisk, ReplicaIdentity, SnapshotFiles, SnapshotWriter,
 };
-use crate::tools::error::ToolError;
-use crate::tools::report::{describe, say, shell_word, timestamp};
+use crate::tools::report::{say, timestamp};
 
 /// Approximate length of a snapshot's blocks in bytes.
 const BLOCK_LENGTH: usize = 256 << 10;
@@ -115,7 +117,7 @@ pub(crate) fn lost(
             return;
         }
         let Ok(txn) = codec::decode::<Txn>(payload) else { return };
-        for path in describe::changed_paths(&txn) {
+        for path in changes::changed_paths(&txn) {
             if lost.paths.len() < PATHS_NAMED_MAX || lost.paths.contains(path) {
                 lost.paths.insert(path.to_owned());
             } else {

@@ -18,7 +18,7 @@ const WAIT_SERVING: Duration = Duration::from_secs(20);
 const WAIT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(20);
 
-pub(crate) struct Standing {
+pub(crate) struct Freshness {
     pub committed: CommittedPosition,
     /// `None` if the member does not run.
     contact: Option<Contact>,
@@ -35,9 +35,9 @@ pub(crate) fn has_peers(data: &dyn Disk) -> bool {
     String::from_utf8_lossy(&text).lines().filter(|line| line.starts_with("server.")).count() > 1
 }
 
-impl Standing {
+impl Freshness {
     /// Gives a member time to record the commit of `logged`, the end of its log.
-    pub(crate) fn wait(location: &Location, ensemble_id: EnsembleId, logged: Zxid) -> Standing {
+    pub(crate) fn wait(location: &Location, ensemble_id: EnsembleId, logged: Zxid) -> Freshness {
         let data = location.read_only().data;
         let runs = location.holder().is_some()
             || Contact::read(&*data) == Contact::Serving && is_locked(&location.data_path());
@@ -48,7 +48,7 @@ impl Standing {
             let has_proposals = committed.zxid < logged;
             let limit = if contact == Some(Contact::Serving) { WAIT_SERVING } else { WAIT };
             if !has_proposals || waited >= limit {
-                return Standing { committed, contact, has_proposals };
+                return Freshness { committed, contact, has_proposals };
             }
             std::thread::sleep(PAUSE);
             waited += PAUSE;

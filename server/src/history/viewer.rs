@@ -10,7 +10,7 @@ use znodefs_wire::{Acl, Permissions, Zxid, path};
 
 use crate::shared::database::Database;
 
-pub(super) struct Viewer<'a> {
+pub(crate) struct Viewer<'a> {
     pub identities: &'a [Identity],
     /// The path that it has asked about.
     pub top: &'a str,

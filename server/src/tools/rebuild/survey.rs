@@ -7,6 +7,7 @@ use znodefs_core::tree::{DataTree, TreeRestorer};
 use znodefs_wire::{Epoch, Zxid};
 
 use super::log_scan::{self, ScannedSegment};
+use crate::error::tool::ToolError;
 use crate::persistence::disk::if_found;
 use crate::persistence::file_header::{FileHeader, FileKind, HEADER_LENGTH};
 use crate::persistence::files::committed::COMMITTED_NAME;
@@ -23,7 +24,6 @@ use crate::persistence::{
     SnapshotError, SnapshotInfo, SnapshotReader,
 };
 use crate::shared::clients::CLIENTS_NAME;
-use crate::tools::error::ToolError;
 use crate::tools::report::progress::Progress;
 
 /// Known files other than log segments and snapshots.

@@ -10,13 +10,13 @@ use znodefs_core::tree::{DataTree, NodeRef, OwnerKind};
 use znodefs_wire::role::rule::{self, LOCKS_PATH};
 use znodefs_wire::{Zxid, path};
 
-use super::fates::Fates;
+use super::changes;
+use super::timeline::Span;
+use super::transient::is_transient;
 use super::viewer::Viewer;
+use super::visibility::Visibility;
+use crate::error::tool::ToolError;
 use crate::shared::database::Database;
-use crate::tools::data_dir::timeline::Span;
-use crate::tools::error::ToolError;
-use crate::tools::report::describe;
-use crate::tools::restore::is_transient;
 
 pub(super) struct State {
     tree: DataTree,
@@ -83,16 +83,16 @@ impl State {
         if !viewer.has_access(&self.tree, viewer.top) || !viewer.has_access_now(viewer.top) {
             return Ok(Access::Hidden);
         }
-        let mut fates = Fates::new(viewer);
+        let mut visibility = Visibility::new(viewer);
         let mut lives = Vec::new();
         for znode in &self.paths {
             span.pulse()?;
             if !viewer.has_access(&self.tree, znode) {
                 return Ok(Access::Hidden);
             }
-            lives.push(fates.follow(&self.tree, znode));
+            lives.push(visibility.follow(&self.tree, znode));
         }
-        let verdicts = fates.finish(span, zxid, &HashMap::new())?;
+        let verdicts = visibility.finish(span, zxid, &HashMap::new())?;
         Ok(match lives.into_iter().all(|life| verdicts.shows(life, zxid)) {
             true => Access::Granted,
             false if verdicts.is_cut_off => Access::Unknown,
@@ -145,7 +145,7 @@ fn locked_since(
         note(queue);
     }
     span.read(zxid, |txn| {
-        describe::changed_paths(&txn).into_iter().for_each(&mut note);
+        changes::changed_paths(&txn).into_iter().for_each(&mut note);
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(locked)

@@ -10,11 +10,11 @@ use znodefs_core::txn::{Txn, TxnBody, TxnChange};
 use znodefs_wire::{Zxid, path};
 
 use super::cut::TimeCutoff;
+use crate::error::tool::ToolError;
+use crate::history::changes;
 use crate::persistence::history::HISTORY_PREFIX;
 use crate::persistence::log::format::{RecordKind, RecordReader, Salt, may_follow};
 use crate::persistence::{Disks, EnsembleId, SnapshotInfo, SnapshotReader};
-use crate::tools::error::ToolError;
-use crate::tools::report::{describe, timestamp};
 
 pub(crate) struct Span {
     disks: Disks,
@@ -48,7 +48,7 @@ pub(crate) fn concerns(znode: &str, top: &str) -> bool {
 
 /// Removes the changes that do not [concern](concerns) a subtree.
 fn confine(mut txn: Txn, top: &str) -> Txn {
-    let is_kept = |it: &TxnChange| describe::changed_path(it).is_some_and(|it| concerns(it, top));
+    let is_kept = |it: &TxnChange| changes::changed_path(it).is_some_and(|it| concerns(it, top));
     match &mut txn.body {
         TxnBody::Change(change) if !is_kept(change) => *change = TxnChange::Check,
         TxnBody::Multi(changes) => changes.retain(is_kept),
@@ -298,7 +298,7 @@ impl Span {
                 // The search includes every later segment, where a wrong clock would mislead it.
                 let cut = cut_from(self.segments.iter().take_while(begins_in_time).last());
                 let after_damage = |_| cut_from(self.segments.iter().rfind(begins_in_time));
-                let last = cut.or_else(after_damage)?.last(timestamp::now_ms());
+                let last = cut.or_else(after_damage)?.last(znodefs_common::history::now_ms());
                 last.map(Some).map_err(ToolError::Failed)
             }
             _ => Ok(None),

@@ -1,24 +1,24 @@
 //! Recognizes the files that users give to the wrong command, and names the right one.
 
-pub(super) mod gzip;
+pub(crate) mod gzip;
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
-use super::report::shell_word;
+use crate::base::shell::shell_word;
 use gzip::Gunzip;
 
-pub(super) const SNAPPY_MAGIC: &[u8] = b"\x82SNAPPY";
+pub(crate) const SNAPPY_MAGIC: &[u8] = b"\x82SNAPPY";
 const BACKUP_MAGIC: &[u8] = b"ZNODSNAP";
 
 /// The magic number of tar is at this offset.
 const TAR_OFFSET: usize = 257;
-pub(super) const HEAD_LENGTH: u64 = 512;
+pub(crate) const HEAD_LENGTH: u64 = 512;
 
 /// What a file contains, judged by its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FileType {
+pub(crate) enum FileType {
     /// A backup or snapshot of `znoded`.
     Backup,
     Log,
@@ -36,7 +36,7 @@ pub(super) enum FileType {
 
 impl FileType {
     /// Returns the type of a regular file, or of its contents if gzip has compressed it.
-    pub(super) fn of(path: &Path) -> io::Result<FileType> {
+    pub(crate) fn of(path: &Path) -> io::Result<FileType> {
         let mut head = Vec::new();
         File::open(path)?.take(HEAD_LENGTH).read_to_end(&mut head)?;
         if head.starts_with(&gzip::MAGIC) {
@@ -49,7 +49,7 @@ impl FileType {
     }
 
     /// Returns the type of a file that begins with these [`HEAD_LENGTH`] bytes.
-    pub(super) fn of_head(head: &[u8]) -> FileType {
+    pub(crate) fn of_head(head: &[u8]) -> FileType {
         let magics: [(&[u8], FileType); 10] = [
             (BACKUP_MAGIC, FileType::Backup),
             (b"ZNODELOG", FileType::Log),
@@ -79,7 +79,7 @@ impl FileType {
     }
 
     /// Says what the file `name` is and which command takes it, if that is known.
-    pub(super) fn explanation(self, name: &Path) -> Option<String> {
+    pub(crate) fn explanation(self, name: &Path) -> Option<String> {
         let file = shell_word(name);
         let text = match self {
             FileType::Backup => {

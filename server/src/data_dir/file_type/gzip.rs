@@ -4,13 +4,13 @@ use std::io::{self, BufRead, Read};
 
 use flate2::bufread::GzDecoder;
 
-pub(in crate::tools) const MAGIC: [u8; 2] = [0x1f, 0x8b];
+pub(crate) const MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// Has no decoder after the last member.
-pub(in crate::tools) struct Gunzip<R>(Option<GzDecoder<R>>);
+pub(crate) struct Gunzip<R>(Option<GzDecoder<R>>);
 
 impl<R: BufRead> Gunzip<R> {
-    pub(in crate::tools) fn new(input: R) -> Gunzip<R> {
+    pub(crate) fn new(input: R) -> Gunzip<R> {
         Gunzip(Some(GzDecoder::new(input)))
     }
 }

@@ -18,13 +18,13 @@ use znodefs_wire::{SessionId, Zxid, path};
 use super::listing::{Listing, Stop};
 use super::pipe::{Abandoned, Answer, Pipe};
 use super::state::{Access, State};
+use super::timeline::{Budget, Found, Timeline, is_future};
 use super::viewer::Viewer;
+use crate::data_dir::location::Location;
+use crate::error::tool::ToolError;
 use crate::shared::SharedState;
 use crate::shared::clients::{self, ClientRecord};
 use crate::shared::connection::{Connection, Identities};
-use crate::tools::data_dir::location::Location;
-use crate::tools::data_dir::timeline::{Budget, Found, Timeline, is_future};
-use crate::tools::error::ToolError;
 
 /// The queries of each kind that a replica answers at a time.
 const QUERIES_MAX: usize = 4;

@@ -13,13 +13,13 @@ use znodefs_wire::filter::MARKER_PREFIX;
 use znodefs_wire::{Acl, Zxid, path};
 
 use super::authors::Authors;
-use super::fates::{Fates, Known, LifeId};
+use super::changes;
+use super::timeline::{Span, concerns};
 use super::viewer::Viewer;
-use crate::tools::data_dir::timeline::{Span, concerns};
-use crate::tools::error::ToolError;
-use crate::tools::report::describe;
+use super::visibility::{Known, LifeId, Visibility};
+use crate::error::tool::ToolError;
 
-pub(super) struct Listing<'a> {
+pub(crate) struct Listing<'a> {
     pub selection: &'a Selection,
     /// `None` for someone who may see everything.
     pub viewer: Option<&'a Viewer<'a>>,
@@ -30,14 +30,14 @@ pub(super) struct Listing<'a> {
 }
 
 /// Why a listing has ended before the start of its span.
-pub(super) enum Stop {
+pub(crate) enum Stop {
     Since,
     /// With the last transaction before the floor.
     Floor(Zxid),
 }
 
 impl Listing<'_> {
-    pub(super) fn run(
+    pub(crate) fn run(
         &self,
         span: &Span,
         mut emit: impl FnMut(Vec<Change>) -> Result<(), ToolError>,
@@ -75,12 +75,12 @@ impl Listing<'_> {
             let is_before =
                 |it: Option<Moment>| it.is_some_and(|it| it.includes(txn.zxid, txn.time_ms));
             let is_wanted =
-                |change| describe::changed_path(change).is_some_and(|znode| self.is_wanted(znode));
+                |change| changes::changed_path(change).is_some_and(|znode| self.is_wanted(znode));
             if is_before(self.selection.since) {
                 survey = Survey { stop: Some(Stop::Since), changed: None };
             } else if is_before(self.floor) {
                 survey = Survey { stop: Some(Stop::Floor(txn.zxid)), changed: None };
-            } else if describe::changes(&txn).iter().any(is_wanted) {
+            } else if changes::changes(&txn).iter().any(is_wanted) {
                 survey.changed.get_or_insert((last, txn.zxid)).1 = txn.zxid;
             }
             last = txn.zxid;
@@ -101,7 +101,7 @@ impl Listing<'_> {
             listing: self,
             after,
             tree: needs_tree.then(|| span.rebuild_part(after, &self.selection.top)).transpose()?,
-            fates: self.viewer.map(Fates::new),
+            visibility: self.viewer.map(Visibility::new),
             authors: Authors::default(),
             kept: VecDeque::new(),
             kept_length: 0,
@@ -110,15 +110,15 @@ impl Listing<'_> {
         };
         span.read_range((after, through), |txn| {
             pass.take(&txn);
-            let fates = pass.fates.as_ref().map_or(0, Fates::length);
-            span.check_memory(pass.tree.as_ref().map_or(0, DataTree::size) + fates as u64)?;
+            let visibility = pass.visibility.as_ref().map_or(0, Visibility::length);
+            span.check_memory(pass.tree.as_ref().map_or(0, DataTree::size) + visibility as u64)?;
             Ok(ControlFlow::Continue(()))
         })?;
 
-        let Pass { tree, fates, mut kept, dropped, older, .. } = pass;
+        let Pass { tree, visibility, mut kept, dropped, older, .. } = pass;
         drop(tree);
-        if let Some(fates) = fates {
-            let verdicts = fates.finish(span, through, known)?;
+        if let Some(visibility) = visibility {
+            let verdicts = visibility.finish(span, through, known)?;
             kept.retain(|one| verdicts.shows(one.life, one.change.point.zxid));
             for one in &mut kept {
                 let before = Zxid(one.change.point.zxid.0 - 1);
@@ -180,7 +180,7 @@ struct Pass<'a> {
     after: Zxid,
     /// The subtree and its ancestors, if differences or permissions need them.
     tree: Option<DataTree>,
-    fates: Option<Fates<'a>>,
+    visibility: Option<Visibility<'a>>,
     authors: Authors,
     /// Oldest first.
     kept: VecDeque<Candidate>,
@@ -195,9 +195,9 @@ impl Pass<'_> {
         self.authors.learn(txn);
         let start = self.kept.len();
         let mut deletions = HashMap::new();
-        let changes = describe::changes(txn);
+        let changes = changes::changes(txn);
         for change in changes.iter() {
-            let Some(znode) = describe::changed_path(change) else { continue };
+            let Some(znode) = changes::changed_path(change) else { continue };
             if !concerns(znode, &self.listing.selection.top) {
                 continue;
             }
@@ -211,8 +211,8 @@ impl Pass<'_> {
                 }
             }
         }
-        if let Some(fates) = &mut self.fates {
-            fates.note(txn);
+        if let Some(visibility) = &mut self.visibility {
+            visibility.note(txn);
         }
 
         self.kept_length += self.kept.range(start..).map(Candidate::length).sum::<usize>();
@@ -236,8 +236,8 @@ impl Pass<'_> {
             if is_wanted && self.listing.selection.has_contents {
                 content = Some(content_of(change, old));
             }
-            if let Some(fates) = self.fates.as_mut().filter(|_| is_wanted) {
-                life = fates.follow(tree, znode);
+            if let Some(visibility) = self.visibility.as_mut().filter(|_| is_wanted) {
+                life = visibility.follow(tree, znode);
                 let czxid = old.map(|old| old.stat().czxid).filter(|czxid| *czxid <= self.after);
                 self.older.extend(czxid.map(|czxid| (znode.to_owned(), (czxid, life))));
             }

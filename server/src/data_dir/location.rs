@@ -7,13 +7,13 @@ use znodefs_client::text_file;
 
 use super::holder::holder;
 use crate::config::ServerConfig;
+use crate::data_dir::file_type::FileType;
+use crate::error::tool::ToolError;
 use crate::persistence::directories::{apache_data, is_same};
 use crate::persistence::disk::file::DIRECTORY_NAME;
 use crate::persistence::files::{CONFIGURATION_NAME, PASSWORD_KEY_NAME};
 use crate::persistence::log::location;
 use crate::persistence::{Disk, Disks, FileDisk};
-use crate::tools::error::ToolError;
-use crate::tools::file_type::FileType;
 
 /// A replica's directories.
 #[derive(Clone, Debug, PartialEq, Eq)]

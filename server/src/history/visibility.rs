@@ -16,17 +16,17 @@ use znodefs_core::tree::{DataTree, NodeRef, access};
 use znodefs_core::txn::{Txn, TxnChange};
 use znodefs_wire::{Acl, Zxid, path};
 
+use super::changes;
+use super::timeline::Span;
 use super::viewer::Viewer;
-use crate::tools::data_dir::timeline::Span;
-use crate::tools::error::ToolError;
-use crate::tools::report::describe;
+use crate::error::tool::ToolError;
 
 const FOREVER: Zxid = Zxid(i64::MAX);
 
 /// An estimate of the bytes that a living znode takes here, without its path and ACL.
 const LIFE_LENGTH: usize = 256;
 
-/// An index of [`Fates::hidden_through`].
+/// An index of [`Visibility::hidden_through`].
 pub(super) type LifeId = usize;
 
 struct Life {
@@ -66,7 +66,7 @@ struct Written<'a> {
     data: Option<&'a [u8]>,
 }
 
-pub(super) struct Fates<'a> {
+pub(super) struct Visibility<'a> {
     pub viewer: &'a Viewer<'a>,
     alive: HashMap<String, Life>,
     /// The bytes of the paths and ACLs in `alive`.
@@ -98,10 +98,10 @@ impl Verdicts {
     }
 }
 
-impl<'a> Fates<'a> {
-    pub(super) fn new(viewer: &'a Viewer<'a>) -> Fates<'a> {
+impl<'a> Visibility<'a> {
+    pub(super) fn new(viewer: &'a Viewer<'a>) -> Visibility<'a> {
         let (hidden_through, heirs) = (Vec::new(), Vec::new());
-        Fates { viewer, alive: HashMap::new(), alive_length: 0, hidden_through, heirs }
+        Visibility { viewer, alive: HashMap::new(), alive_length: 0, hidden_through, heirs }
     }
 
     /// Estimates its memory in bytes.
@@ -146,10 +146,10 @@ impl<'a> Fates<'a> {
 
     /// Takes the next transaction of the log.
     pub(super) fn note(&mut self, txn: &Txn) {
-        let changes = describe::changes(txn);
+        let changes = changes::changes(txn);
         let (mut deleted, mut gone, mut overwritten) = (Vec::new(), HashSet::new(), Vec::new());
         for change in changes.iter() {
-            let Some(znode) = describe::changed_path(change) else { continue };
+            let Some(znode) = changes::changed_path(change) else { continue };
             let Some(life) = self.alive.get_mut(znode) else { continue };
             if let TxnChange::Create { data, .. } | TxnChange::SetData { data, .. } = change {
                 let old = std::mem::replace(&mut life.checksum, checksum(data.as_deref()));
