@@ -15,7 +15,7 @@ use znodefs_mount_core::kernel::NO_THREAD;
 
 use super::FileHandle;
 use super::close_queue::{BATCH_MIN, KeptClose, QueuedClose};
-use super::commit::together::{Member, put_back};
+use super::commit::batched::{Member, put_back};
 use super::commit::{CommitContext, Committer};
 use crate::failure::Result;
 
@@ -56,7 +56,7 @@ impl Committer {
                 put_back(members);
                 break;
             }
-            match self.commit_together(members).await {
+            match self.send_batch(members).await {
                 Ok(done) => {
                     let left_out = positions.get(done).copied();
                     if let Some(position) = left_out {

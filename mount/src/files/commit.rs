@@ -2,6 +2,7 @@
 //!
 //! Commits are not cancel safe: the future owns the changes that it has taken out of the buffer.
 
+pub(super) mod batched;
 mod expired;
 mod interim;
 mod late;
@@ -10,7 +11,6 @@ mod problems;
 mod rebase;
 mod send;
 mod times;
-pub(super) mod together;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};

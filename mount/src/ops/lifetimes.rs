@@ -15,7 +15,7 @@ use znodefs_mount_core::process::Opening;
 use znodefs_mount_core::znode::{Shape, Znode};
 use znodefs_wire::Stat;
 
-use super::lock_znode::given_back;
+use super::lock_znode::late_cleanup;
 use super::names::{fences_at, has_fence, path_of};
 use super::{Filesystem, area};
 use crate::caller::Caller;
@@ -71,7 +71,7 @@ pub(crate) async fn guard<T>(
             fs.locks.registry().unfence(id);
         }
     } else if let Mutation::Removes(parent, name) = mutation {
-        given_back::note_failed_removal(fs, (parent, name));
+        late_cleanup::note_failed_removal(fs, (parent, name));
         Box::pin(give_back_if_lost(fs, caller, (parent, name))).await;
     }
     result

@@ -1,7 +1,7 @@
 //! Registers a new ephemeral or TTL znode as a lock, and deletes it when its process exits.
 
 pub(crate) mod failed_calls;
-pub(super) mod given_back;
+pub(super) mod late_cleanup;
 
 use std::sync::Arc;
 use std::time::Duration;

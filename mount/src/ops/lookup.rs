@@ -21,7 +21,7 @@ use znodefs_mount_core::znode::{Content, Shape, Znode};
 
 use super::access::{Ownership, want};
 use super::lifetimes::find_lock_placeholder;
-use super::lock_znode::given_back;
+use super::lock_znode::late_cleanup;
 pub use super::names::LookupReply;
 use super::{Filesystem, area};
 use crate::caller::Caller;
@@ -52,7 +52,7 @@ pub(crate) async fn lookup(
     let found = fs.tree.or_known(retry_if_renamed(fs, parent, request), known).await;
 
     // The holder of a lost lock may be cleaning up. These two calls detect that.
-    given_back::note_lookup(fs, caller, (parent, name)).await;
+    late_cleanup::note_lookup(fs, caller, (parent, name)).await;
     area::note_lookup(fs, caller, (parent, name), began, &found).await;
 
     // Without a placeholder for its lock, the kernel would not send that holder's `rmdir`.

@@ -49,10 +49,7 @@ struct NewValue {
 impl Committer {
     /// Commits as many of the first members as possible, or reports their changes as lost, and
     /// returns their number. The other changes return to their buffers, as all do after a failure.
-    pub(in crate::files) async fn commit_together(
-        &self,
-        members: Vec<Member<'_>>,
-    ) -> Result<usize> {
+    pub(in crate::files) async fn send_batch(&self, members: Vec<Member<'_>>) -> Result<usize> {
         let sent_at = self.cache.moment();
         let found = match self.read_members(&members).await {
             Ok(found) => found,
