@@ -66,7 +66,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: znoded
-          image: znodefs:0.13.0
+          image: znodefs:0.14.0
           env:
             - name: POD
               valueFrom:

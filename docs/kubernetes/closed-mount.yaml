@@ -23,7 +23,7 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       containers:
         - name: znode-mount
-          image: znodefs:0.13.0
+          image: znodefs:0.14.0
           # The mount knows each replica, since the Service leads to one on a failed node for most of a minute. Status 1
           # means that it could not start, as before the ensemble serves.
           # mkdir fails on a dead mount, which znode-mount replaces. seal keeps pods from writing to the node's disk

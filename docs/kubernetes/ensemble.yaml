@@ -66,7 +66,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: znoded
-          image: znodefs:0.13.0
+          image: znodefs:0.14.0
           # With fsGroup, the group can read a mounted secret, and znoded rejects such a file.
           args: [sh, -c, install -m 600 /secret/quorum /dev/shm/quorum && exec entrypoint]
           env:

@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Sourced after install.sh. Builds the last release from the git history, into target/releases.
 
-# The commit of 0.12.0.
-last_release=2f6a3aa6
+# The commit of 0.13.0.
+last_release=18a2e1a4
 
 # has_commit COMMIT
 has_commit() { git cat-file -e "$1^{commit}" 2>/dev/null; }
