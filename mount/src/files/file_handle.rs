@@ -39,7 +39,6 @@ pub(crate) struct FileHandle {
     /// The session that owned the znode when it was opened, if it was ephemeral.
     pub(super) owner: Option<SessionId>,
     pub(super) lock: Mutex<Option<LockMark>, order::FileLock>,
-    #[serde(default)]
     pub(crate) lock_terms: Mutex<Option<LockTerms>>,
     pub(super) fences: Mutex<Fences, order::FileFences>,
     pub(super) times: Mutex<Option<PendingTimes>>,
@@ -50,7 +49,6 @@ pub(crate) struct FileHandle {
     /// The reason that was last logged for dropping this handle's buffered data.
     pub(super) logged_loss: Mutex<String>,
     /// The value of `changed` when `write` or `fsync` last returned a failure to store the changes.
-    #[serde(default)]
     pub(super) failed: Mutex<Option<u64>>,
     /// Whether the file was opened with a suffix, such as `NAME@eph`. The kernel's inotify events
     /// then carry that name instead of the znode's.

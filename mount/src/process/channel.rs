@@ -46,15 +46,6 @@ pub(super) fn listen(device: (u32, u32)) -> io::Result<UnixListener> {
     UnixListener::from_std(listener)
 }
 
-/// What a successor asks of the mount's process.
-#[derive(Clone, Copy)]
-pub(super) struct Terms {
-    /// How long the mount may take to quiesce.
-    pub limit: Duration,
-    /// Whether the successor can read [shared](znodefs_mount_core::state::shared) values.
-    pub shares_values: bool,
-}
-
 /// A blocking connection between a predecessor and its successor.
 pub(super) struct Channel(UnixStream);
 
@@ -124,18 +115,16 @@ impl Channel {
         system::receive(&mut self.receive_bytes()?.as_slice())
     }
 
-    /// The flag is a byte after the encoded limit. There a release that does not know it ignores it,
-    /// whereas it would refuse a new field.
-    pub(super) fn send_terms(&self, terms: Terms) -> io::Result<()> {
-        let mut bytes = encode(&terms.limit)?;
-        bytes.push(terms.shares_values.into());
+    /// Asks for the take-over, and says how long the mount may take to quiesce. The byte after the
+    /// limit tells a mount of 0.13 to send [shared](znodefs_mount_core::state::shared) values.
+    pub(super) fn send_limit(&self, limit: Duration) -> io::Result<()> {
+        let mut bytes = encode(&limit)?;
+        bytes.push(1);
         self.send_bytes(&bytes).map_err(explain)
     }
 
-    pub(super) fn receive_terms(&self) -> io::Result<Terms> {
-        let bytes = self.receive_bytes()?;
-        let limit: Duration = decode(&bytes)?;
-        Ok(Terms { limit, shares_values: bytes.get(encode(&limit)?.len()) == Some(&1) })
+    pub(super) fn receive_limit(&self) -> io::Result<Duration> {
+        decode(&self.receive_bytes()?)
     }
 
     pub(super) fn send(&self, message: impl Serialize) -> io::Result<()> {

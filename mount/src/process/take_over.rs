@@ -3,7 +3,7 @@
 //! | predecessor | successor |
 //! |---|---|
 //! | checks the user, and sends [`VERSION`] and an [`Offer`] | checks both, and tries its servers in a session of its own |
-//! | | sends its [`Terms`](super::channel::Terms) |
+//! | | sends how long the predecessor may take to quiesce |
 //! | quiesces, and sends the FUSE device and a [`Handover`] | loads it, and resumes the session |
 //! | | sends that it is ready |
 //! | agrees, and stops serving for good | serves the mount |

@@ -26,7 +26,6 @@ pub struct Gap {
     /// A znode with a later mzxid has been written again.
     as_of: Zxid,
     /// When the data was lost.
-    #[serde(default)]
     time: Duration,
 }
 

@@ -221,13 +221,11 @@ pub struct OpenFile {
     /// Whether a new value has turned out too large, so that no part of it may be committed.
     pub(crate) is_abandoned: bool,
     /// The length up to which a hard quota or a full tree let the value grow, as last learned.
-    #[serde(default)]
     pub(crate) quota_length_max: Option<u64>,
     /// When the opener may last have learned the file's length, by its open or an fstat(2). For a
     /// second after that, its first read does not switch to a newer value of another length.
     pub(crate) promised_at: Option<Duration>,
     /// What the mount knew when a close of this file entered the queue of a `hard` mount.
-    #[serde(default)]
     pub(crate) closed_at: ClosedAt,
     pub(crate) stream: Stream,
     pub(crate) early_read: EarlyRead,

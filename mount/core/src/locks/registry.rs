@@ -65,7 +65,6 @@ pub struct Registry {
     /// The lost and fenced locks whose holders have looked up their names, and found them gone.
     looked_up: BTreeSet<LockId>,
     /// The file locks whose holders check them, as `znode fs flock` does.
-    #[serde(default)]
     checked: BTreeSet<LockId>,
     /// How long a mount that stops waits for those holders.
     #[serde(skip)]

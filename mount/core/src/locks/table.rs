@@ -63,7 +63,6 @@ struct Owner {
     ranges: Ranges,
     held: Option<LockTicket>,
     /// The contenders in the queues of the file's former names, oldest first.
-    #[serde(default)]
     former: Vec<LockTicket>,
     /// The process that locked last, or `NO_PROCESS`.
     process: RawPid,

@@ -30,12 +30,6 @@ pub fn scope<T>(code: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Returns whether a new field must be left out. Only a successor of the last release, as in a rollback,
-/// gets its state outside a [`scope`].
-pub(crate) fn is_for_last_release<T>(_field: &T) -> bool {
-    VALUES.with_borrow(Option::is_none)
-}
-
 /// Returns the number of an equal value that came before, or else gives this one the next number.
 fn note(value: &Bytes) -> Option<usize> {
     VALUES.with_borrow_mut(|values| {

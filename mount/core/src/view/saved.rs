@@ -28,7 +28,6 @@ pub struct SavedView {
     attributes: AttributeEvents,
     relays: Relays,
     directory_times: DirectoryTimes,
-    #[serde(default, skip_serializing_if = "crate::state::shared::is_for_last_release")]
     expiring_files: Vec<(String, ExpiringFile)>,
     /// The dentries to expire, as parent and name.
     expiring: Vec<(InodeNo, String)>,

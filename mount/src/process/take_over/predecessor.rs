@@ -18,7 +18,7 @@ use znodefs_mount_core::state::shared;
 use super::{Fixed, Handover, Identities, Offer, VERSION};
 use crate::fuse::Served;
 use crate::fuse::session::{EventPosition, EventStream};
-use crate::process::channel::{self, Channel, Terms};
+use crate::process::channel::{self, Channel};
 use crate::process::plan::MountPlan;
 
 /// How long an attempt to quiesce holds new requests back while the pending ones drain. The timeout
@@ -36,7 +36,7 @@ const EXIT_LIMIT: Duration = Duration::from_secs(5);
 /// A successor that has checked the mount's settings, and asks to take over.
 pub(in crate::process) struct TakeOverRequest {
     channel: Channel,
-    terms: Terms,
+    quiesce_limit: Duration,
 }
 
 /// Listens for successors.
@@ -112,8 +112,8 @@ impl TakeOverListener {
             tokio::task::spawn_blocking(move || {
                 channel.greet(Ok(VERSION)).ok()?;
                 channel.send(offer).ok()?;
-                let terms = channel.receive_terms().ok()?;
-                requests.send(TakeOverRequest { channel, terms }).ok()
+                let quiesce_limit = channel.receive_limit().ok()?;
+                requests.send(TakeOverRequest { channel, quiesce_limit }).ok()
             });
         }
     }
@@ -129,16 +129,16 @@ pub(in crate::process) async fn hand_over(
 ) -> bool {
     let (report, outcome) = oneshot::channel();
     tokio::spawn(async move {
-        let TakeOverRequest { channel, terms } = request;
+        let TakeOverRequest { channel, quiesce_limit } = request;
         let successor = channel.peer();
-        let _quiesced = match quiesce(&mount, terms.limit, &wake_mount).await {
+        let _quiesced = match quiesce(&mount, quiesce_limit, &wake_mount).await {
             Ok(quiesced) => quiesced,
             Err(error) => {
                 let _ = channel.send(Err::<(), _>(error.to_string()));
                 return tracing::warn!(successor, %error, "take-over failed; continuing");
             }
         };
-        if let Err(error) = transfer(&channel, terms, &mount) {
+        if let Err(error) = transfer(&channel, &mount) {
             return tracing::warn!(successor, %error, "take-over failed; continuing");
         }
         tracing::info!(successor, "handed the mount over; exiting");
@@ -219,7 +219,7 @@ fn max_time_without_pings(client: &Client) -> Duration {
     client.negotiated_timeout() / 2
 }
 
-fn transfer(channel: &Channel, terms: Terms, mount: &ServingMount) -> io::Result<()> {
+fn transfer(channel: &Channel, mount: &ServingMount) -> io::Result<()> {
     // No ping is sent during the transfer, so all steps share one deadline.
     let deadline = Instant::now() + max_time_without_pings(&mount.client);
     let limit_next = || {
@@ -238,10 +238,7 @@ fn transfer(channel: &Channel, terms: Terms, mount: &ServingMount) -> io::Result
     // abandoned encoding runs on beside the tasks, but only reads.
     let handover = Handover { ticket, position, mount: mount.served.save() };
     let limit = deadline.saturating_duration_since(Instant::now()) / 2;
-    let sent = channel.within(limit, move |channel| {
-        let send = || channel.send(handover);
-        if terms.shares_values { shared::scope(send) } else { send() }
-    })?;
+    let sent = channel.within(limit, move |channel| shared::scope(|| channel.send(handover)))?;
     sent.ok_or_else(|| {
         io::Error::other(format!(
             "cannot send the state within {limit:.1?}, and a longer pause would endanger the \

@@ -20,7 +20,7 @@ use crate::fuse::session::{ClientService, EventStream, RootEvents, follow_again}
 use crate::fuse::take_over::Successor;
 use crate::inotify::supervisor::{ReplayHelper, WatchRefusal};
 use crate::ops::Filesystem;
-use crate::process::channel::{Channel, Terms, is_closed, is_late};
+use crate::process::channel::{Channel, is_closed, is_late};
 use crate::process::cli::Invocation;
 use crate::process::fence_files::FenceFiles;
 use crate::process::guard::Guard;
@@ -201,7 +201,7 @@ impl Attempt<'_> {
         let helper = self.start_helper()?;
         let quiesce_limit = plan.invocation.options.connect_timeout();
         channel.set_limit(Some(quiesce_limit + ANSWER_LIMIT))?;
-        channel.send_terms(Terms { limit: quiesce_limit, shares_values: true })?;
+        channel.send_limit(quiesce_limit)?;
         let (channel, (device, handover)) = receive(channel, read_state).await?;
         let Handover { mut ticket, position, mount } = handover;
         if let Some(probe) = self.probe {

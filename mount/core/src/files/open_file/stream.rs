@@ -39,7 +39,6 @@ pub struct Stream {
     /// Whether the servers have refused the `setACL` that marks a value as interim.
     pub(crate) is_unmarked: bool,
     /// Whether the file was created exclusively, and begins with the PID of its writer.
-    #[serde(default)]
     pub(crate) has_pid: bool,
     /// Whether the warning was logged that buffered data waits for the file's close.
     pub(crate) is_logged: bool,

@@ -69,7 +69,6 @@ pub struct LockZnode {
     /// The process of `@pid=N`.
     pub process: Option<ProcessId>,
     /// In a lock area, the group of that process. The lock passes to the jobs that it leaves behind.
-    #[serde(default)]
     pub job: Option<Job>,
     pub is_directory: bool,
     /// `None` after a restart, since fence files lack this field.
