@@ -152,7 +152,7 @@ fn the_tour_works_as_printed() {
     assert_eq!(of_one_shell.collect::<Vec<_>>(), [start.replace('@', ":")]);
 
     let steps = steps(&page);
-    for topic in ["inotifywait", "flock", "kill -9", "@pid=", "rm -rf", " history "] {
+    for topic in ["inotifywait", "flock", "kill -9", "@pid=", "rm -rf", "znode undo"] {
         assert!(steps.iter().any(|step| step.command.contains(topic)), "no step has {topic}");
     }
     follow(&place, &steps);

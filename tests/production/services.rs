@@ -1,7 +1,6 @@
 //! The keys of services: each has what rules grant to its groups, and learns nothing else.
 
 mod kazoo;
-mod last_release;
 mod limits;
 mod mounts;
 mod random;

@@ -25,10 +25,7 @@ pub enum Interruption {
     /// Asking again may help.
     #[error("the server has dropped the query")]
     Dropped,
-    #[error(
-        "it needs znoded 0.13 or later (on an older replica, use 'znoded history' and 'znoded \
-         backup --to'; Apache ZooKeeper has no history)"
-    )]
+    #[error("it needs znoded (Apache ZooKeeper has no history)")]
     Unsupported,
     #[error("{0}")]
     Failed(String),

@@ -175,4 +175,4 @@ def hidden_history(context):
 def no_history(context):
     page = tab(context, "#/tree/zookeeper")
     click(page, "Show history")
-    shows(page, ".history", "it needs znoded 0.13 or later")
+    shows(page, ".history", "it needs znoded")

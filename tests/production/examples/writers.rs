@@ -245,12 +245,7 @@ fn files_are_published_in_one_piece() {
 #[test]
 fn mv_publishes_a_file_and_a_job_in_one_piece() {
     let files = script("README.md", "Files").replace("/mnt/zk/shared/app", ".");
-    // The guide of 0.12, which `scripts/test-guide` runs, has the job in the README.
-    let job = if files.contains("@seq") {
-        without(&without(&files, "config"), "@eph")
-    } else {
-        script("docs/without-znode.md", "Add an item to a queue")
-    };
+    let job = script("docs/without-znode.md", "Add an item to a queue");
 
     let writers = [
         Writer {

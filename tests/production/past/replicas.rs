@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use serde_json::json;
-use znodefs_tests::{LastRelease, Production, Ran, WireClient, binary, wait_until};
+use znodefs_tests::{Production, Ran, WireClient, wait_until};
 
 use super::{MANY_SNAPSHOTS, now, objects};
 
@@ -118,30 +118,21 @@ fn another_replica_fills_a_gap_and_a_gap_of_all_is_reported() {
     assert_eq!(ask(&production, "web1", 0, &format!("get --at {first} /t")).ok(), "first");
 }
 
+/// The data directories of releases before 0.13 lack the file `historySince`.
 #[test]
-fn only_superusers_see_what_is_older_than_the_upgrade() {
-    let Some(release) = LastRelease::find().filter(|it| it.version() <= [0, 12]) else { return };
+fn only_superusers_see_what_a_replica_has_stored_before_it_answered_queries() {
     let mut production = Production::start();
-    let restart = |production: &mut Production, program| {
-        let ensemble = &mut production.ensemble;
-        (1..=3).for_each(|id| ensemble.stop(id));
-        ensemble.set_program(program, Vec::new());
-        (1..=3).for_each(|id| ensemble.start_member(id));
-        (1..=3).for_each(|id| ensemble.wait_until_serving(id));
-    };
-    restart(&mut production, release.binary("znoded"));
+    ask(&production, "web1", 0, "create /t oldest").ok();
+    let oldest = now(&mut production.client());
+    ask(&production, "web1", 0, "set /t older").ok();
+    (1..=3).for_each(|id| production.ensemble.stop(id));
     for id in 1..=3 {
         let data = production.ensemble.data_directory(id);
         production.host("admin").sh(&format!("rm {}/*/historySince", data.display())).ok();
     }
-    ask(&production, "web1", 0, "create /t oldest").ok();
-    let oldest = now(&mut production.client());
-    ask(&production, "web1", 0, "set /t older").ok();
-    for command in ["history /t", "get --at 1s /t", "undo /t --to 1s"] {
-        ask(&production, "web1", 0, command).says_only(1, &["needs znoded 0.13"]);
-    }
+    (1..=3).for_each(|id| production.ensemble.start_member(id));
+    (1..=3).for_each(|id| production.ensemble.wait_until_serving(id));
 
-    restart(&mut production, binary("znoded"));
     ask(&production, "web1", 0, "set /t new").ok();
     let ran = ask(&production, "web1", 0, "history --diff /t");
     assert!(ran.stderr.contains("the history begins"), "{ran:?}");

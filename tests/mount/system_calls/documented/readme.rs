@@ -6,24 +6,16 @@ use znodefs_tests::{Backend, Production, Shell, World, binary};
 use crate::documented::{Example, difference, examples};
 
 const ALL_RECIPES: &str = "tests/mount/system_calls/documented/recipes.md";
-
-fn pages() -> Vec<&'static str> {
-    let mut pages = vec!["README.md", "docs/subtrees.md"];
-    // Only the guide of 0.12, which `scripts/test-guide` runs, has transcripts on this page.
-    if !examples("docs/recipes.md").is_empty() {
-        pages.insert(1, "docs/recipes.md");
-    }
-    pages
-}
+const PAGES: [&str; 2] = ["README.md", "docs/subtrees.md"];
 
 #[test]
 fn examples_in_the_documentation_print_the_documented_output() {
-    assert_pages_print_their_output(&pages());
+    assert_pages_print_their_output(&PAGES);
 }
 
 #[test]
 fn no_page_needs_the_examples_of_another() {
-    for page in pages() {
+    for page in PAGES {
         assert_pages_print_their_output(&[page]);
     }
 }
