@@ -234,8 +234,17 @@ pub enum ConfigError {
     Missing { file: String, key: String, hint: String },
     #[error("{path}: {reason}; write the N of this replica's server.N line to this file")]
     MyId { path: PathBuf, reason: String },
+    #[error("cannot read {path}: {error}{}", permission_hint(error))]
+    MyIdUnreadable { path: PathBuf, error: std::io::Error },
     #[error("{file}: {reason}")]
     Contradiction { file: String, reason: String },
+}
+
+fn permission_hint(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        std::io::ErrorKind::PermissionDenied => "; run this command as the owner of the directory",
+        _ => "",
+    }
 }
 
 impl ConfigError {
@@ -452,9 +461,7 @@ fn read_my_id(path: &Path) -> Result<Option<ServerId>, ConfigError> {
     let bytes = match text_file::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => {
-            return Err(ConfigError::my_id(path, &format!("cannot read the file: {error}")));
-        }
+        Err(error) => return Err(ConfigError::MyIdUnreadable { path: path.into(), error }),
     };
     let text = properties::decode(&bytes);
     // Like ZooKeeper, use the first line only.

@@ -152,6 +152,19 @@ fn an_unreadable_data_directory_is_reported() {
 }
 
 #[test]
+fn an_unreadable_myid_is_reported_without_the_advice_to_write_it() {
+    let directory = Directory::new();
+    std::fs::set_permissions(&directory, PermissionsExt::from_mode(0o755)).unwrap();
+    std::fs::copy(binary("znoded"), directory.join("znoded")).unwrap();
+    let script = r#"mkdir -m 700 data; echo 1 > data/myid
+        printf '%s\n' "dataDir=$PWD/data" 'server.1=127.0.0.1:1:2;3' 'server.2=127.0.0.1:4:5;6' > zoo.cfg
+        setpriv --reuid=65534 --regid=65534 --clear-groups ./znoded backup zoo.cfg -"#;
+    let ran = Shell::new(&directory).sh(script);
+    ran.ends_saying(2, &["data/myid", "ermission denied", "as the owner"]);
+    assert!(!ran.stderr.contains("write"), "{ran:?}");
+}
+
+#[test]
 fn a_data_directory_in_use_is_reported() {
     let server = Znoded::start();
     let directory = server.data_directory().parent().unwrap().to_path_buf();
