@@ -2,6 +2,8 @@
 //! `/zookeeper/quota/a/zookeeper_limits` and `zookeeper_stats`, in which the servers count the
 //! usage. The client must have no chroot.
 
+use std::time::Duration;
+
 use znodefs_client::{Client, Error, Operations};
 pub use znodefs_common::subtree::quota::Amounts;
 use znodefs_common::subtree::quota::{LIMITS, QUOTAS, USAGE};
@@ -11,6 +13,11 @@ use znodefs_wire::{Acl, CreateMode, ErrorCode, Request, path};
 use super::if_exists;
 use super::walk::TreeWalk;
 use crate::cli::failure::Failure;
+
+/// The leader checks a request against the quotas in its own tree. That can lag behind a follower's,
+/// also after a `sync`: `znoded` waits up to 0.2 s for its own disk before it applies a transaction.
+const LEADER_LAG_PAUSES: [Duration; 3] =
+    [Duration::from_millis(20), Duration::from_millis(80), Duration::from_millis(300)];
 
 pub struct Quota {
     pub path: String,
@@ -136,15 +143,24 @@ pub async fn is_enforced(client: &Client, path: &str) -> Result<bool, Error> {
         (&*usage, CreateMode::Ephemeral),
     ];
     client.multi(quota.map(|(path, mode)| create(path, mode)).into()).await?;
-    let failing = Request::Check { path: &child, version: 1 };
-    let tried = client.multi(vec![create(&child, CreateMode::Persistent), failing]).await;
+    let try_to_create = async || {
+        let failing = Request::Check { path: &child, version: 1 };
+        match client.multi(vec![create(&child, CreateMode::Persistent), failing]).await {
+            Ok(_) | Err(Error::MultiFailed { index: 1, .. }) => Ok(false),
+            Err(error) if error.code() == Some(ErrorCode::QuotaExceeded) => Ok(true),
+            Err(error) => Err(error),
+        }
+    };
+    let mut is_refused = try_to_create().await;
+    for pause in LEADER_LAG_PAUSES {
+        if matches!(is_refused, Ok(false)) {
+            tokio::time::sleep(pause).await;
+            is_refused = try_to_create().await;
+        }
+    }
     let deletions = quota.iter().rev().map(|(path, _)| Request::Delete { path, version: -1 });
     client.multi(deletions.collect()).await?;
-    match tried {
-        Ok(_) | Err(Error::MultiFailed { index: 1, .. }) => Ok(false),
-        Err(error) if error.code() == Some(ErrorCode::QuotaExceeded) => Ok(true),
-        Err(error) => Err(error),
-    }
+    is_refused
 }
 
 /// Removes the quota of `path`.

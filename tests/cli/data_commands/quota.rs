@@ -1,6 +1,9 @@
 //! `znode quota`, on servers that enforce hard limits.
 
-use znodefs_tests::{DebianZooKeeper, Server, Znoded};
+use std::path::Path;
+use std::time::Duration;
+
+use znodefs_tests::{DebianZooKeeper, Server, Shell, SlowDisks, Znoded, binary};
 
 use crate::znode::Service;
 
@@ -58,4 +61,21 @@ fn a_hard_limit_without_an_effect_draws_a_warning() {
         let left = service.sh("znode ls /a; znode ls /zookeeper/quota/a").ok();
         assert_eq!(left, "zookeeper_limits\nzookeeper_stats\n");
     }
+}
+
+/// The followers commit without the leader's disk, so the leader is the last to know the quota.
+#[test]
+fn a_leader_with_a_slow_disk_draws_no_warning_and_enforces_the_limit_at_once() {
+    let disks = SlowDisks::build();
+    let mut ensemble = disks.start_ensemble(3, SETTINGS);
+    let follower = ensemble.address(ensemble.follower());
+    let znode = |arguments: &str| {
+        let program = binary("znode");
+        Shell::new(Path::new("/")).sh(&format!("{} -s {follower} {arguments}", program.display()))
+    };
+    znode("create /a").ok();
+    disks.slow_down(ensemble.process(ensemble.leader()), Duration::from_millis(150));
+    let set = znode("quota set /a --hard-count 1");
+    assert_eq!((set.code, &*set.stderr), (0, ""));
+    znode("create /a/b").fails("quota");
 }
