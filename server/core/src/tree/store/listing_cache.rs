@@ -5,7 +5,7 @@
 //! children remove it. It holds neither a stat nor the result of a permission check.
 
 use bytes::{Bytes, BytesMut};
-use hashbrown::HashMap;
+use lru::LruCache;
 use parking_lot::Mutex;
 
 use super::node_store::NodeNumber;
@@ -20,21 +20,19 @@ const ENTRIES_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(crate) struct ListingCache(Mutex<Entries>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Entries {
-    by_directory: HashMap<NodeNumber, Entry>,
+    /// A listing is empty until the directory is listed for the second time without a change. So one
+    /// that always changes costs no copy, and displaces no bytes.
+    by_directory: LruCache<NodeNumber, Bytes>,
     /// The bytes of all listings.
     length: usize,
-    /// Counts the listings, to tell which entry was used last.
-    clock: u64,
 }
 
-#[derive(Debug, Default)]
-struct Entry {
-    used: u64,
-    /// Empty until the directory is listed for the second time without a change. So one that always
-    /// changes costs no copy, and displaces no bytes.
-    listing: Bytes,
+impl Default for Entries {
+    fn default() -> Entries {
+        Entries { by_directory: LruCache::unbounded(), length: 0 }
+    }
 }
 
 impl ListingCache {
@@ -65,34 +63,32 @@ impl ListingCache {
 impl Entries {
     /// Notes a use. Returns `None` for the first one since the last change.
     fn touch(&mut self, directory: NodeNumber) -> Option<Bytes> {
-        self.clock += 1;
-        if let Some(entry) = self.by_directory.get_mut(&directory) {
-            entry.used = self.clock;
-            return Some(entry.listing.clone());
+        let found = self.by_directory.get(&directory).cloned();
+        if found.is_none() {
+            self.by_directory.put(directory, Bytes::new());
+            self.trim();
         }
-        self.by_directory.insert(directory, Entry { used: self.clock, ..Entry::default() });
-        self.trim();
-        None
+        found
     }
 
     fn fill(&mut self, directory: NodeNumber, listing: Bytes) {
-        let Some(entry) = self.by_directory.get_mut(&directory) else { return };
-        self.length = self.length - entry.listing.len() + listing.len();
-        entry.listing = listing;
+        let Some(entry) = self.by_directory.peek_mut(&directory) else { return };
+        self.length = self.length - entry.len() + listing.len();
+        *entry = listing;
         self.trim();
     }
 
     fn remove(&mut self, directory: NodeNumber) {
-        if let Some(entry) = self.by_directory.remove(&directory) {
-            self.length -= entry.listing.len();
+        if let Some(listing) = self.by_directory.pop(&directory) {
+            self.length -= listing.len();
         }
     }
 
     fn trim(&mut self) {
         while (self.length > LENGTH_MAX || self.by_directory.len() > ENTRIES_MAX)
-            && let Some((&oldest, _)) = self.by_directory.iter().min_by_key(|(_, entry)| entry.used)
+            && let Some((_, oldest)) = self.by_directory.pop_lru()
         {
-            self.remove(oldest);
+            self.length -= oldest.len();
         }
     }
 }
