@@ -268,7 +268,6 @@ impl Metrics {
         *self.log.lock() = Arc::clone(statistics);
     }
 
-    /// Passes the name and meaning of each distribution to `each`.
     pub(crate) fn set_log_space(&self, free_bytes: Option<u64>) {
         self.log_space.store(free_bytes.unwrap_or(0), Relaxed);
     }
@@ -277,6 +276,7 @@ impl Metrics {
         Some(self.log_space.load(Relaxed)).filter(|free_bytes| *free_bytes > 0)
     }
 
+    /// Passes the name and meaning of each distribution to `each`.
     pub fn each_distribution(&self, mut each: impl FnMut(&str, &'static str, &Distribution)) {
         let log = Arc::clone(&self.log.lock());
         each("readlatency", "Latency of reads", &self.reads);
