@@ -267,7 +267,7 @@ pub fn main() -> ExitCode {
     }
     let cli = match parse_command_line(std::env::args_os()) {
         Ok(cli) => cli,
-        Err(error) => return print_usage("znode", &error),
+        Err(error) => return print_usage("znode", error),
     };
     let _log = match start_log(cli.options.verbose) {
         Ok(log) => log,

@@ -135,12 +135,12 @@ pub fn main() -> ExitCode {
         return code;
     }
     if let Some(error) = misspelled_tool() {
-        return output::print_usage("znoded", &error);
+        return output::print_usage("znoded", error);
     }
     let matches = help::fitted(Arguments::command(), std::env::args_os()).try_get_matches();
     let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
-        Err(error) => return output::print_usage("znoded", &error),
+        Err(error) => return output::print_usage("znoded", error),
     };
     let level = match &arguments.tool {
         Some(_) => "warn",

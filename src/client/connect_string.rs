@@ -5,10 +5,12 @@ use std::net::Ipv6Addr;
 use std::str::FromStr;
 
 use super::error::Error;
-use crate::path;
+use crate::{escape, path};
 
 /// The client port of a server without an explicit port.
 pub const PORT_DEFAULT: u16 = 2181;
+
+const HAS_CREDENTIALS: &str = "credentials are not allowed in it";
 
 /// The servers of an ensemble and the znode to use as root: `HOST[:PORT],…[/CHROOT]`. An IPv6
 /// address with a port must be in brackets.
@@ -24,7 +26,12 @@ impl FromStr for ConnectString {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<ConnectString, Error> {
-        parse(text).map_err(|reason| Error::InvalidConnectString { text: text.into(), reason })
+        parse(text).map_err(|reason| {
+            // A `/` or `,` in a password leads to other reasons, which would quote a part of it.
+            let shown = escape::without_password(text);
+            let reason = if shown == text { reason } else { HAS_CREDENTIALS.into() };
+            Error::InvalidConnectString { text: shown, reason }
+        })
     }
 }
 
@@ -36,7 +43,7 @@ fn parse(text: &str) -> Result<ConnectString, String> {
     };
     path::validate(&chroot).map_err(|error| format!("invalid chroot: {}", error.reason))?;
     if hosts.contains('@') {
-        return Err("credentials are not allowed in it".into());
+        return Err(HAS_CREDENTIALS.into());
     }
     // Like ZooKeeper, ignore empty entries.
     let servers = hosts.split(',').map(str::trim).filter(|server| !server.is_empty());

@@ -25,7 +25,7 @@ pub const JUTE_MAXBUFFER: &str = "JUTE_MAXBUFFER";
 ///     .with_session_timeout(Duration::from_secs(30))
 ///     .with_auth("digest", "alice:secret");
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct ClientOptions {
     /// The requested session timeout; the server may grant a different one. Default 10 s.
     pub session_timeout: Duration,
@@ -83,6 +83,24 @@ impl ClientOptions {
     }
 }
 
+/// Shows only the schemes of the credentials.
+impl std::fmt::Debug for ClientOptions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let schemes: Vec<_> = self.auth.iter().map(|(scheme, _)| scheme).collect();
+        f.debug_struct("ClientOptions")
+            .field("session_timeout", &self.session_timeout)
+            .field("auth", &schemes)
+            .field("tls", &self.tls)
+            .field("read_only", &self.read_only)
+            .field("frame_length_max", &self.frame_length_max)
+            .field("reply_length_max", &self.reply_length_max)
+            .field("connect_timeout", &self.connect_timeout)
+            .field("retry_reads", &self.retry_reads)
+            .field("renew_session", &self.renew_session)
+            .finish_non_exhaustive()
+    }
+}
+
 impl Default for ClientOptions {
     fn default() -> ClientOptions {
         ClientOptions {
@@ -101,5 +119,16 @@ impl Default for ClientOptions {
             random_seed: None,
             only_reads: false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_debug_output_has_no_password() {
+        let shown = format!("{:?}", ClientOptions::default().with_auth("digest", "bob:hunter2"));
+        assert!(shown.contains("digest") && !shown.contains("hunter2"), "{shown}");
     }
 }

@@ -106,7 +106,6 @@ enum SessionPhase {
     Over(Error),
 }
 
-#[derive(Debug)]
 pub(super) struct ClientSession<T> {
     pub(super) config: SessionConfig,
     /// The longest timeout on which a resumed session may rely, whatever a server grants. A new leader

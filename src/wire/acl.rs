@@ -79,7 +79,7 @@ pub struct Acl {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid ACL entry '{entry}': expected SCHEME:ID:PERMISSIONS with permissions from cdrwa")]
 pub struct AclTextError {
-    /// The invalid entry.
+    /// The invalid entry, without a password.
     pub entry: String,
 }
 
@@ -138,7 +138,7 @@ impl Acl {
 
     /// Parses one entry, whose ID may also contain commas (`x509:CN=a,O=b:r`).
     pub fn parse(entry: &str) -> Result<Acl, AclTextError> {
-        let error = || AclTextError { entry: entry.to_string() };
+        let error = || AclTextError { entry: crate::escape::without_password(entry) };
         let (scheme, rest) = entry.split_once(':').ok_or_else(error)?;
         let (id, letters) = rest.rsplit_once(':').ok_or_else(error)?;
         let mut permissions = Permissions::default();

@@ -19,6 +19,23 @@ pub fn whole(text: impl Display) -> impl Display {
     fmt::from_fn(move |out| write!(Escaper::new(out, usize::MAX), "{text}"))
 }
 
+/// Returns a rejected argument without the parts in which users put a password: what precedes the
+/// `@` of `user:password@host`, and what follows the scheme of a credential or of an ACL entry.
+pub fn without_password(text: &str) -> String {
+    let schemes = ["digest:", "digest-", "sasl:"].into_iter();
+    let secret = schemes.filter_map(|scheme| Some(text.find(scheme)? + scheme.len())).min();
+    if text.starts_with('/') {
+        text.into()
+    } else if let Some((user, host)) = text.rsplit_once('@')
+        && user.contains(':')
+        && secret.is_none()
+    {
+        format!("***@{host}")
+    } else {
+        secret.map_or_else(|| text.into(), |start| format!("{}***", &text[..start]))
+    }
+}
+
 /// Escapes the control characters that JSON allows in strings. The value stays the same.
 pub fn json(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
@@ -109,5 +126,21 @@ mod tests {
     #[test]
     fn json_keeps_its_lines_and_loses_its_control_characters() {
         assert_eq!(json("[\n\"\u{9b}é\u{2028}\"]"), "[\n\"\\u009bé\\u2028\"]");
+    }
+
+    #[test]
+    fn a_password_is_hidden_and_other_text_stays() {
+        for (text, shown) in [
+            ("zk://bob:p@/,w@a:1/app", "***@a:1/app"),
+            ("digest:bob:p@ss", "digest:***"),
+            ("digest-SHA-256:bob:secret", "digest-***"),
+            ("world:anyone:r,digest:bob:secret:r", "world:anyone:r,digest:***"),
+            ("sasl:secret", "sasl:***"),
+            ("a:1,b:x/app", "a:1,b:x/app"),
+            ("bob@host", "bob@host"),
+            ("/digest:a/b@c/", "/digest:a/b@c/"),
+        ] {
+            assert_eq!(without_password(text), shown);
+        }
     }
 }

@@ -12,8 +12,8 @@ use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, FromArgMatches, Parser};
 use znodefs_client::ConnectString;
 use znodefs_common::connection::ClientConfig;
-use znodefs_common::program::help;
 use znodefs_common::program::packaging::{self, Manual};
+use znodefs_common::program::{help, output};
 
 use options::Accounts;
 pub(crate) use options::{Access, Options};
@@ -339,7 +339,7 @@ fn read_arguments<A: CommandFactory + FromArgMatches>(
     matches.and_then(|matches| A::from_arg_matches(&matches)).map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => EarlyExit::Answer(error.to_string()),
         _ => {
-            let text = error.to_string();
+            let text = output::without_password(error).to_string();
             let text = text.strip_prefix("error: ").unwrap_or(&text);
             EarlyExit::Usage(format!("{program}: {}", text.trim_end()))
         }

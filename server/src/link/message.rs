@@ -22,10 +22,19 @@ pub(crate) const ENTRY_BYTES_MAX: usize = 4 << 20;
 pub(crate) const FRAME_LENGTH_MAX: usize = codec::RECORD_LENGTH_MAX + (64 << 10);
 
 /// The identity shared by all members of an ensemble, created by its first leader.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedIdentity {
     pub ensemble_id: EnsembleId,
     pub password_key: [u8; 32],
+}
+
+/// Leaves out the key, with which anyone could resume any session.
+impl std::fmt::Debug for SharedIdentity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SharedIdentity")
+            .field("ensemble_id", &self.ensemble_id)
+            .finish_non_exhaustive()
+    }
 }
 
 impl SharedIdentity {

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::unistd::geteuid;
 
-use crate::text_file;
 use crate::wire::DigestAlgorithm;
+use crate::{escape, text_file};
 
 /// In bytes.
 const FILE_LENGTH_MAX: u64 = 64 << 10;
@@ -43,7 +43,7 @@ impl std::fmt::Debug for Credential {
 
 /// The failure to read a credentials file.
 #[derive(Debug, thiserror::Error)]
-#[error("credentials file {}: {reason}", path.display())]
+#[error("credentials file {}: {reason}", escape::without_password(&path.to_string_lossy()))]
 pub struct CredentialsError {
     /// The path of the file.
     pub path: PathBuf,

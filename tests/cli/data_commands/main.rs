@@ -3,6 +3,7 @@
 mod completion;
 mod large_values;
 mod metadata;
+mod passwords;
 mod privacy;
 mod quota;
 mod reaching;

@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use clap::{CommandFactory, FromArgMatches, Parser};
 use znodefs_client::escape::foreign;
 use znodefs_client::{Client, Error, Operations};
+use znodefs_common::program::output::without_password;
 use znodefs_wire::request::{CreateRequest, put_request_below};
 use znodefs_wire::{Acl, CreateMode, ErrorCode, Request, Response};
 
@@ -207,7 +208,7 @@ fn parse(definition: &mut clap::Command, line: &str) -> Result<Operation, String
     let matches = definition.try_get_matches_from_mut(&words);
     let operation = matches.and_then(|matches| Operation::from_arg_matches(&matches));
     let operation = operation.map_err(|error| {
-        let text = error.to_string();
+        let text = without_password(error).to_string();
         let reason = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
         let reason = reason.split_whitespace().collect::<Vec<_>>().join(" ");
         // The value may be cut, but not the way to correct it.
