@@ -22,7 +22,7 @@ fn in_samples_since(first: u32, script: &str) {
         let name = archive.file_name().expect("a name").to_string_lossy();
         let minor: u32 = name.split('.').nth(1).and_then(|it| it.parse().ok()).expect("a version");
         if minor >= first {
-            let script = format!("tar -xf '{}'; minor={minor}\n{script}", archive.display());
+            let script = format!("tar --acls -xf '{}'; minor={minor}\n{script}", archive.display());
             let mut sandbox = Command::new(data("sandbox"));
             let ran = shell.run(sandbox.arg(znode.parent().expect("a directory")).arg(script));
             assert_eq!(ran.code, 0, "{name}:\n{}", ran.output());
@@ -260,4 +260,25 @@ fn an_administrator_goes_on_with_the_directory_and_its_bundles() {
         znode ensemble revoke closed/prod reader
         refused revoked as reader get /motd"#;
     in_samples_since(3, &[AT_THE_RECORDING, script].concat());
+}
+
+/// Only the replicas' lists of clients know the keys and addresses that the history shows.
+#[test]
+fn a_service_keeps_its_key_its_directory_and_its_history() {
+    let script = "serve_closed
+        test $(as billing get /billing/rate) = 7
+        refused 'not permitted' as billing get /motd
+        refused revoked as retired get /billing/rate
+        grep 'by key retired' history-of-admin.txt
+        as prod history --diff /billing | diff history-of-admin.txt -
+        as billing history --diff /billing | diff history-of-service.txt -
+        zxid=$(awk '/create .billing.deleted/ { print $2 }' history-of-service.txt)
+        as billing undo /billing --to $zxid --yes
+        test $(as billing get /billing/deleted) = value
+        znode ensemble hosts closed/prod | grep '^billing  *service'
+        znode ensemble join --user daemon --root $PWD/closed/again closed/prod/billing.bundle
+        cmp closed/{billing,again}/etc/znodefs/users/1/host.pem
+        znode ensemble revoke closed/prod billing
+        refused revoked as billing get /billing/rate";
+    in_samples_since(13, &[AT_THE_RECORDING, script].concat());
 }

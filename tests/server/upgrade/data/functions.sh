@@ -56,9 +56,10 @@ serve_closed() {
     for host in closed/127.*; do eventually as prod --servers "${host#*/}:2281" ls --sync /; done
 }
 
-# as NAME ARGUMENT…: runs znode with the files of a host of the closed ensemble, or with those of the directory `prod`.
+# as NAME ARGUMENT…: runs znode with the files of a host or service of the closed ensemble, or with those of the directory `prod`.
 as() {
     local file=closed/$1/etc/znodefs/client.conf
+    [ -e "$file" ] || file=closed/$1/etc/znodefs/users/1/client.conf
     [ -e "$file" ] || file=closed/$1/client.conf
     env --unset ZNODE_SERVERS ZNODE_CONFIG="$file" znode "${@:2}"
 }
