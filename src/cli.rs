@@ -250,7 +250,7 @@ struct GlobalOptions {
     /// ZNODE_CONFIG, in your own client.conf or in /etc/znodefs/client.conf, or else
     /// 127.0.0.1:2181]
     #[arg(long, global = true, value_name = "HOST[:PORT],…[/CHROOT]")]
-    #[arg(env = "ZNODE_SERVERS", help_heading = "Connection")]
+    #[arg(env = "ZNODE_SERVERS", hide_env_values = true, help_heading = "Connection")]
     servers: Option<ConnectString>,
     #[command(flatten)]
     connection: ConnectionArguments,

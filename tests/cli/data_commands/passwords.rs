@@ -22,10 +22,9 @@ fn a_password_in_the_wrong_place_is_rejected_and_not_repeated() {
         ("znode acl set /a world:anyone:r,digest:bob:hunter2", "PERMISSIONS"),
         ("echo create /a --acl digest:bob:hunter2:r | znode -s localhost:1 txn", "openssl dgst"),
         ("znoded backup --auth digest:hunter2 a b", "SCHEME:CREDENTIAL"),
-        ("znoded restore /dev/null --servers bob:hunter2@localhost:1", "credentials"),
         ("znode-mount bob:hunter2@localhost:1 /nonexistent", "credentials"),
         ("znode-mount -o auth=digest:bob:hunter2 localhost:1 /nonexistent", "auth"),
-        ("znode-mount -o credentials=digest:bob:hunter2 localhost:1 /nonexistent", "credentials"),
+        ("znode --credentials digest:bob:hunter2 -s localhost:1 ls /", "credentials"),
     ] {
         let ran = shell.sh(command);
         assert!(ran.code != 0 && ran.stderr.contains(reason), "{command}: {ran:?}");
