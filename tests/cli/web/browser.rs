@@ -41,8 +41,13 @@ const PAGES: [&str; 6] = ["changes", "two_tabs", "files", "access", "locks", "en
 
 #[test]
 fn every_page_works() {
-    let others = ["wrong_token", "hostile_names", "interruptions", "proxy", "mounts"];
-    run(&Znoded::start().address(), &[&PAGES[..], &others].concat());
+    run(&Znoded::start().address(), &PAGES);
+}
+
+#[test]
+fn the_console_copes_with_bad_input_and_connections() {
+    let scenarios = ["wrong_token", "hostile_names", "interruptions", "proxy", "mounts"];
+    run(&Znoded::start().address(), &scenarios);
 }
 
 #[test]
