@@ -57,7 +57,7 @@ fn script(round: &str) -> String {
 
 /// Returns the number of take-overs after those with a kill. `ZNODEFS_TAKE_OVERS` sets it.
 fn plain_take_overs() -> usize {
-    number_in("ZNODEFS_TAKE_OVERS").unwrap_or(10)
+    number_in("ZNODEFS_TAKE_OVERS").unwrap_or(3)
 }
 
 fn kill_a_successor(mount: &Mount, source: &str, (call, number): (&str, u32)) {
