@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [short, rest, tools, guide, upgrade]
+        part: [short, rest, guide, upgrade]
     runs-on: ubuntu-24.04
     # The tests mount, and create network namespaces.
     container:
@@ -50,7 +50,6 @@ jobs:
           path: |
             target/ci.log
             target/tmpfs
-            target/tools/sets/*.log
   # Not a part of .ci/run, which must work without access to GitHub.
   advisories:
     runs-on: ubuntu-24.04

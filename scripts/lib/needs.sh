@@ -16,6 +16,12 @@ short_programs() {
     sed -n '/^\[profile.short\]/,/^$/p' .config/nextest.toml | grep -o 'binary([a-z_]*)' | sed 's/binary(//; s/)//' | sort -u
 }
 
+# campaign_tests [CAMPAIGN]: prints a filterset for the tests that tests/campaigns.txt gives to a campaign, or to any.
+campaign_tests() {
+    sed -n "s/^${1:-[a-z][a-z]*} \(.*\)/(\1)/p" tests/campaigns.txt | paste --serial --delimiters '|' | grep . |
+        sed 's/.*/package(znodefs-tests) \& kind(test) \& (&)/' || fail "tests/campaigns.txt has no tests of '${1:-}'"
+}
+
 # list_tests ARGUMENT…: prints the tests that `cargo nextest run ARGUMENT…` would run, each after its program.
 list_tests() {
     local selection=()
@@ -80,7 +86,7 @@ install_needs() {
     if any '::nginx_'; then unpack_package nginx usr/sbin/nginx; fi
     if any '::pjdfstest::'; then cargo_tool pjdfstest 0.2.2; fi
     if any '::fsx::'; then cargo_tool fsx 0.3.2; fi
-    if any '^chaos::'; then build_for_tests --example znoded_with_mutation; fi
+    if any '^chaos::clients_detect'; then build_for_tests --example znoded_with_mutation; fi
     if any '^(coordination::library|production::examples)::'; then build_for_tests --example={barrier,lock,queue,service,watch}; fi
     if any 'last_release|upgrade_(and|keeps)|(in_an|than_the)_upgrade|a_rollback|warm_again'; then find_last_release dev; fi
 }
