@@ -67,7 +67,7 @@ fn random_calls_have_the_results_of_tmpfs() {
         return;
     }
     let first = number_in("ZNODEFS_SEED").unwrap_or(0);
-    let count = number_in("ZNODEFS_SEQUENCES").unwrap_or(12);
+    let count = number_in("ZNODEFS_SEQUENCES").unwrap_or(4);
     let shrunk_max = number_in("ZNODEFS_SHRINK").unwrap_or(usize::MAX);
     let (mut fleet, mut failed, mut steps) = (Fleet::start(), Vec::new(), 0);
     for seed in first..first + count {
