@@ -22,17 +22,23 @@ pub fn whole(text: impl Display) -> impl Display {
 /// Returns a rejected argument without the parts in which users put a password: what precedes the
 /// `@` of `user:password@host`, and what follows the scheme of a credential or of an ACL entry.
 pub fn without_password(text: &str) -> String {
-    let schemes = ["digest:", "digest-", "sasl:"].into_iter();
-    let secret = schemes.filter_map(|scheme| Some(text.find(scheme)? + scheme.len())).min();
-    if text.starts_with('/') {
-        text.into()
-    } else if let Some((user, host)) = text.rsplit_once('@')
-        && user.contains(':')
-        && secret.is_none()
-    {
-        format!("***@{host}")
-    } else {
-        secret.map_or_else(|| text.into(), |start| format!("{}***", &text[..start]))
+    if text.starts_with(['/', '.']) {
+        return text.into();
+    }
+    let mut start = 0;
+    for entry in text.split(',') {
+        if let Some((scheme, _)) = entry.split_once(':')
+            && (["digest", "sasl"].contains(&scheme) || scheme.starts_with("digest-SHA"))
+        {
+            return format!("{}:***", &text[..start + scheme.len()]);
+        }
+        start += entry.len() + 1;
+    }
+    match text.rsplit_once('@') {
+        Some((user, host)) if user.contains(':') && !user.contains("x509:") => {
+            format!("***@{host}")
+        }
+        _ => text.into(),
     }
 }
 
@@ -133,11 +139,16 @@ mod tests {
         for (text, shown) in [
             ("zk://bob:p@/,w@a:1/app", "***@a:1/app"),
             ("digest:bob:p@ss", "digest:***"),
-            ("digest-SHA-256:bob:secret", "digest-***"),
+            ("digest-SHA-256:bob:secret", "digest-SHA-256:***"),
+            ("bob:secret@zk-sasl:2181", "***@zk-sasl:2181"),
             ("world:anyone:r,digest:bob:secret:r", "world:anyone:r,digest:***"),
             ("sasl:secret", "sasl:***"),
             ("a:1,b:x/app", "a:1,b:x/app"),
             ("bob@host", "bob@host"),
+            ("digest-zk1:218x,zk-sasl:1/digest:a", "digest-zk1:218x,zk-sasl:1/digest:a"),
+            ("--digest-algorithm", "--digest-algorithm"),
+            ("./secrets/digest:prod", "./secrets/digest:prod"),
+            ("x509:bob@example.com:rx", "x509:bob@example.com:rx"),
             ("/digest:a/b@c/", "/digest:a/b@c/"),
         ] {
             assert_eq!(without_password(text), shown);
