@@ -88,5 +88,5 @@ install_needs() {
     if any '::fsx::'; then cargo_tool fsx 0.3.2; fi
     if any '^chaos::clients_detect'; then build_for_tests --example znoded_with_mutation; fi
     if any '^(coordination::library|production::examples)::'; then build_for_tests --example={barrier,lock,queue,service,watch}; fi
-    if any 'last_release|upgrade_(and|keeps)|(in_an|than_the)_upgrade|a_rollback|warm_again'; then find_last_release dev; fi
+    if any 'last_release|upgrade_(and|keeps)|in_an_upgrade|a_rollback|warm_again'; then find_last_release dev; fi
 }
