@@ -35,7 +35,7 @@
 //! | the processes that have a locked file open | the holder and the end of a file lock | `locks/holder.rs` |
 //! | *system call* | | |
 //! | the command of `fcntl` | the owner of a file lock | `ops/locking.rs` |
-//! | `unlink` or `rmdir` | to return a placeholder for a lost lock; that an expired file is no longer wanted | `ops/lifetimes.rs`, `ops/lock_znode/late_cleanup.rs` |
+//! | `unlink` or `rmdir` | to return a placeholder for a lost lock; to forget the TTL of an expired file | `ops/lifetimes.rs`, `ops/lock_znode/late_cleanup.rs` |
 //! | path or descriptor, and the thread's recent calls | whether `ESTALE` makes the kernel retry | `ops/estale.rs` |
 //! | a call that only creates | `EEXIST` for a private lock | `ops/area.rs` |
 //! | a call that finds a lost lock gone without writing to it, or tries to remove another user's lock, followed by a new lock of the same type | that the holder has cleaned up (wrong if it ignores the result) | `ops/area/next_job.rs` |

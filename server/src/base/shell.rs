@@ -1,4 +1,4 @@
-//! Words of the commands that messages suggest.
+//! Shell quoting for the commands that messages suggest.
 
 use std::path::Path;
 

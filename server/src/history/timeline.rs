@@ -104,7 +104,7 @@ impl Timeline {
         Timeline::read(&disks, Some(&Freshness::wait(location, logged.ensemble_id, last)))
     }
 
-    /// Ends with the last commit of a member's `freshness`, or else with the log.
+    /// Ends with the last commit that `freshness` names, or without one with the log.
     pub(crate) fn read(
         disks: &Disks,
         freshness: Option<&Freshness>,
