@@ -2,6 +2,7 @@
 
 mod kazoo;
 mod limits;
+mod listings;
 mod mounts;
 mod random;
 mod requests;

@@ -151,3 +151,20 @@ fn each_job_of_the_mount_has_one_place() {
     }
     assert_none("one place reads /proc, resolves lost replies, and decides on commits", findings);
 }
+
+#[test]
+fn only_the_rights_of_a_client_look_at_its_role() {
+    // These build a client's identities from its credentials, and list them in the file `clients`.
+    let others = ["core/src/rights", "core/src/authentication", "core/src/scheme", "src/net/login"];
+    let others = [&others[..], &["core/src/txn", "src/shared/clients"]].concat();
+    let words = ["is_superuser()", "Identity::is_superuser", "SERVICE_SCHEME", "Role::Service"];
+    let mut findings = Vec::new();
+    for (path, code) in code_below("server/src").into_iter().chain(code_below("server/core/src")) {
+        let module = path.strip_prefix("server").unwrap().with_extension("");
+        if !others.iter().any(|other| module.starts_with(other)) {
+            let found = words.iter().filter(|word| code.contains(**word));
+            findings.extend(found.map(|word| format!("{}: {word}", path.display())));
+        }
+    }
+    assert_none("ask a question of `Rights` in server/core/src/rights.rs", findings);
+}

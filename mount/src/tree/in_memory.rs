@@ -13,6 +13,7 @@ use znodefs_client::{Error, Reply, SessionState};
 use znodefs_core::request_processor::{
     PendingRequest, RequestProcessor, RequestProcessorOptions, SessionOwner,
 };
+use znodefs_core::rights::Rights;
 use znodefs_core::tree::read_request::{Reader, answer};
 use znodefs_core::tree::{DataTree, put_reply};
 use znodefs_core::txn::{Identity, Txn};
@@ -265,17 +266,12 @@ impl Server {
             return Err(lost_reply(request));
         }
         let body = body.freeze();
+        let rights = &Rights::from(identities.to_vec());
         let mut out = BytesMut::new();
         let error = if is_write(op_code) {
             self.time_ms += 1;
-            let pending = PendingRequest {
-                session_id,
-                xid: 1,
-                op_code,
-                body: &body,
-                identities,
-                owner: OWNER,
-            };
+            let pending =
+                PendingRequest { session_id, xid: 1, op_code, body: &body, rights, owner: OWNER };
             let txn = self.processor.prepare(&self.tree, &pending, self.time_ms).unwrap();
             let applied = self.apply(&txn);
             put_reply(&txn, &applied, &mut out).err()
@@ -283,7 +279,7 @@ impl Server {
             answer(
                 &Default::default(),
                 &self.tree,
-                Reader { session_id, identities, room: usize::MAX },
+                Reader { session_id, rights, room: usize::MAX },
                 request,
                 &mut out,
             )

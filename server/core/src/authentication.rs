@@ -27,15 +27,9 @@ pub fn role_identities(role: Role) -> Vec<Identity> {
     identities
 }
 
-/// Returns the identity that marks a service. It must be the first one of its connection.
+/// Returns the identity that marks a service.
 pub fn service_identity(name: &str) -> Identity {
     Identity { scheme: role::SERVICE_SCHEME.into(), id: name.into() }
-}
-
-/// Returns whether these are the identities of a service.
-#[inline]
-pub fn is_service(identities: &[Identity]) -> bool {
-    identities.first().is_some_and(|first| first.scheme == role::SERVICE_SCHEME)
 }
 
 /// Returns the identity of a client whose certificate has this group.

@@ -14,6 +14,7 @@ pub mod codec;
 #[cfg(any(test, feature = "mutations"))]
 pub mod mutation;
 pub mod request_processor;
+pub mod rights;
 pub mod scheme;
 pub mod session_id;
 pub mod session_tracker;

@@ -10,7 +10,6 @@ mod expiry;
 mod outstanding;
 mod quotas;
 mod reconfig;
-mod reports;
 mod roles;
 mod room;
 mod rules;
@@ -27,15 +26,15 @@ use bytes::Bytes;
 use znodefs_wire::{Acl, ErrorCode, OpCode, SessionId, Zxid, path};
 use znodefs_wire::{Decoder, Request};
 
+use crate::rights::{Found, Rights, Writer};
 use crate::scheme::SchemeSet;
 use crate::tree::access::CheckedLists;
-use crate::tree::{DataTree, OwnerKind, Service};
-use crate::txn::{Identity, Txn, TxnBody, TxnChange, TxnOrigin};
+use crate::tree::{DataTree, OwnerKind};
+use crate::txn::{Txn, TxnBody, TxnChange, TxnOrigin};
 use outstanding::OutstandingChanges;
 use quotas::Quotas;
 pub use reconfig::EnsembleView;
 use reconfig::Reconfiguration;
-pub use roles::role_may_change;
 use rules::Refusals;
 use services::Ledger;
 pub use sessions::SessionOwner;
@@ -58,8 +57,7 @@ pub struct PendingRequest<'a> {
     /// The record after the request header. For `createSession`, the timeout in milliseconds as an
     /// int.
     pub body: &'a Bytes,
-    /// The identities of the connection, including its address.
-    pub identities: &'a [Identity],
+    pub rights: &'a Rights,
     /// The connection through which it arrived.
     pub owner: SessionOwner,
 }
@@ -116,22 +114,10 @@ struct RequestContext<'a> {
     zxid: Zxid,
     time_ms: i64,
     session_id: SessionId,
-    identities: &'a [Identity],
+    rights: &'a Rights,
     owner: SessionOwner,
     /// A creation first raises its parent's counter to this value; see [`path::COUNTER_NAME`].
     counter_min: i32,
-}
-
-impl<'a> RequestContext<'a> {
-    fn service(&self) -> Option<Service<'a>> {
-        Service::of(self.identities, self.session_id)
-    }
-
-    /// Returns the subject of the client's certificate, or else its address.
-    fn host(&self) -> &'a str {
-        let find = |scheme| self.identities.iter().find(|identity| identity.scheme == scheme);
-        find("x509").or_else(|| find("ip")).map_or("", |identity| &identity.id)
-    }
 }
 
 impl RequestProcessor {
@@ -226,7 +212,7 @@ impl RequestProcessor {
             zxid,
             time_ms,
             session_id: request.session_id,
-            identities: request.identities,
+            rights: request.rights,
             owner: request.owner,
             counter_min: 0,
         };
@@ -271,6 +257,17 @@ impl RequestProcessor {
         let body = TxnBody::CreateSession { timeout_ms };
         let origin = TxnOrigin::default();
         Ok(Txn { zxid, session_id, xid: 0, origin, time_ms, body })
+    }
+
+    /// Returns what decides on the changes that the client of a request may make.
+    fn writer<'a>(
+        &'a mut self,
+        context: &RequestContext<'a>,
+    ) -> Writer<'a, impl Fn(&str) -> Found> {
+        let RequestContext { tree, session_id, rights, .. } = *context;
+        let outstanding = &self.outstanding;
+        let find = move |path: &str| outstanding.node(tree, path).map(|it| (it.acl, it.kind));
+        Writer { rights, session_id, tree, find, checked: &mut self.checked }
     }
 
     fn next_zxid(&mut self) -> Result<Zxid, EpochUsedUp> {

@@ -112,7 +112,7 @@ impl TestReplica {
             xid: 1,
             op_code,
             body: &body,
-            identities: &self.identities,
+            rights: &self.identities.clone().into(),
             owner,
         };
         let txn = self.processor.prepare(&self.tree, &request, self.time_ms).unwrap();
@@ -174,7 +174,8 @@ impl TestReplica {
         identities: &[Identity],
         request: &Request<'_>,
     ) -> Result<Response, ErrorCode> {
-        let reader = read_request::Reader { session_id, identities, room: usize::MAX };
+        let rights = &identities.to_vec().into();
+        let reader = read_request::Reader { session_id, rights, room: usize::MAX };
         let mut out = BytesMut::new();
         let outcome =
             read_request::answer(&Default::default(), &self.tree, reader, request, &mut out);

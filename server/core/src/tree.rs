@@ -26,7 +26,6 @@ mod tests;
 mod watch_manager;
 
 pub use access::lock_queues::{ChangedQueues, QueueFilter};
-pub use access::service::Service;
 pub use applied::{Applied, TreeEvent, put_reply};
 pub(crate) use data_tree::ephemeral_length;
 pub use data_tree::{CONFIG_PATH, DataTree, NodeRef, QUOTA_PATH, ZOOKEEPER_PATH, is_built_in};

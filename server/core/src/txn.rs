@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use znodefs_wire::role::{self, Role};
 use znodefs_wire::{Acl, SessionId, Zxid};
 
 use crate::codec;
@@ -161,11 +160,6 @@ impl Identity {
     /// Returns whether this is the superuser.
     pub fn is_superuser(&self) -> bool {
         self.scheme == SUPER_SCHEME
-    }
-
-    /// Returns the role, if this identity is one.
-    pub fn role(&self) -> Option<Role> {
-        if self.scheme == role::SCHEME { Role::from_name(&self.id) } else { None }
     }
 }
 

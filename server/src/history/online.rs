@@ -10,9 +10,7 @@ use std::time::Duration;
 use znodefs_common::history::{
     Edge, End, Extent, Login, Moment, Point, Query, Record, Refusal, Selection, Ticket,
 };
-use znodefs_core::authentication::is_service;
-use znodefs_core::tree::Service;
-use znodefs_core::txn::Identity;
+use znodefs_core::rights::Rights;
 use znodefs_wire::{SessionId, Zxid, path};
 
 use super::listing::{Listing, Stop};
@@ -24,7 +22,7 @@ use crate::data_dir::location::Location;
 use crate::error::tool::ToolError;
 use crate::shared::SharedState;
 use crate::shared::clients::{self, ClientRecord};
-use crate::shared::connection::{Connection, Identities};
+use crate::shared::connection::Connection;
 
 /// The queries of each kind that a replica answers at a time.
 const QUERIES_MAX: usize = 4;
@@ -40,7 +38,8 @@ const LOG_WAIT: Duration = Duration::from_secs(10);
 const LOG_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) struct Asker {
-    pub identities: Identities,
+    pub rights: Arc<Rights>,
+    pub session_id: SessionId,
     /// The ID of its key, or else its address.
     pub name: String,
     /// When its certificate was issued, in milliseconds since 1970.
@@ -120,21 +119,19 @@ struct Run {
 }
 
 impl Run {
-    /// `skipACL` makes every client a superuser, which must not bypass the other restrictions.
-    fn is_superuser(&self) -> bool {
-        !self.shared.config.skip_acl && self.asker.identities.iter().any(Identity::is_superuser)
+    fn sees_everything(&self) -> bool {
+        self.asker.rights.may_inspect(self.shared.config.skip_acl)
     }
 
     fn admit(&self, query: &Query) -> Result<Slot, Refusal> {
         let SharedState { config, clients, database, .. } = &*self.shared;
-        if !self.is_superuser() && (config.history_for_superusers_only || clients.is_none()) {
+        if !self.sees_everything() && (config.history_for_superusers_only || clients.is_none()) {
             return Err(Refusal::SuperusersOnly);
         }
         if let Query::Changes(Selection { top, .. }) | Query::State { top, .. } = query {
             // Even a refusal for its size would tell a service that another's directory exists.
-            let is_foreign = |service: Service<'_>| !service.sees_in(&database.tree.read(), top);
             if path::validate(top).is_err()
-                || Service::of(&self.asker.identities, SessionId(0)).is_some_and(is_foreign)
+                || !self.asker.rights.may_know(&database.tree.read(), self.asker.session_id, top)
             {
                 return Err(Refusal::Hidden);
             }
@@ -145,7 +142,7 @@ impl Run {
     fn explain(&self, error: ToolError) -> End {
         match error {
             ToolError::TooLarge => End::Refused(Refusal::TooLarge { mebibytes: MEMORY_MAX >> 20 }),
-            ToolError::DataDirectory(reason) if !self.is_superuser() => {
+            ToolError::DataDirectory(reason) if !self.sees_everything() => {
                 self.shared.warn_limited(&format!("cannot read the history: {reason}"));
                 End::Failed("its history is damaged, or was purged meanwhile".into())
             }
@@ -154,7 +151,7 @@ impl Run {
     }
 
     fn answer(&self, query: &Query) -> Result<End, ToolError> {
-        if !self.is_superuser() {
+        if !self.sees_everything() {
             self.pipe.send(&Record::Restricted)?;
         }
         match query {
@@ -165,14 +162,14 @@ impl Run {
     }
 
     fn viewer<'a>(&'a self, top: &'a str) -> Option<Viewer<'a>> {
-        let (identities, database) = (&self.asker.identities, &self.shared.database);
-        (!self.is_superuser()).then_some(Viewer { identities, top, database })
+        let (rights, database) = (&*self.asker.rights, &self.shared.database);
+        (!self.sees_everything()).then_some(Viewer { rights, top, database })
     }
 
     /// Returns the time from which the client sees changes, and whether that is because of its key.
     fn floor_ms(&self) -> Option<(i64, bool)> {
         let of_key = self.asker.issued_ms.map(|issued_ms| (issued_ms, true));
-        of_key.max(Some((self.shared.history_since_ms, false))).filter(|_| !self.is_superuser())
+        of_key.max(Some((self.shared.history_since_ms, false))).filter(|_| !self.sees_everything())
     }
 
     fn pulse(&self) -> impl Fn() -> Result<(), ToolError> + use<> {
@@ -220,7 +217,7 @@ impl Run {
                 if let Some(key) = &key {
                     sender.ticket.proof = key.history_proof(sender.ticket.session);
                 }
-                sender.reported_host.take_if(|_| is_service(&self.asker.identities));
+                sender.reported_host.take_if(|_| !self.asker.rights.may_see_hosts());
                 self.pipe.send(&Record::Change(Box::new(change)))?;
             }
             Ok(self.pipe.flush()?)
@@ -297,7 +294,7 @@ impl Run {
     fn shown(&self, record: ClientRecord) -> Login {
         let is_of_service = record.is_service;
         let mut login = Login::from(record);
-        if is_service(&self.asker.identities) {
+        if !self.asker.rights.may_see_hosts() {
             login.address = None;
             login.users.retain(|_| is_of_service);
         }

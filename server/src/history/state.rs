@@ -106,7 +106,8 @@ impl State {
             Some(PastZnode {
                 path: znode.clone(),
                 data: node.data().map(Bytes::copy_from_slice),
-                acl: viewer.map_or_else(|| node.acl().to_vec(), |it| it.shown(node.acl())),
+                acl: viewer
+                    .map_or_else(|| node.acl().to_vec(), |it| it.rights.shown_past_acl(node.acl())),
                 stat: node.stat(),
                 lifetime: match node.kind() {
                     OwnerKind::Persistent => Lifetime::Permanent,

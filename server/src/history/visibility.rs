@@ -162,7 +162,7 @@ impl<'a> Visibility<'a> {
             }
             if let TxnChange::Delete { .. } = change {
                 let id = life.id;
-                if !life.acl.as_ref().is_some_and(|acl| self.viewer.is_granted(acl)) {
+                if !life.acl.as_ref().is_some_and(|acl| self.viewer.rights.may_see_past(acl)) {
                     self.hide(id, Zxid(txn.zxid.0 - 1));
                 }
                 deleted.push((znode, id));
@@ -245,7 +245,7 @@ impl<'a> Visibility<'a> {
         }
         let Life { id, acl, .. } = &self.alive[written.path];
         let heir = *id;
-        if acl.as_ref().is_some_and(|acl| !self.viewer.is_granted(acl)) {
+        if acl.as_ref().is_some_and(|acl| !self.viewer.rights.may_see_past(acl)) {
             self.hide(heir, zxid);
         }
         heir
@@ -303,7 +303,7 @@ impl<'a> Visibility<'a> {
         let is_cut_off = !span.is_newest && !self.alive.is_empty();
         for (znode, life) in std::mem::take(&mut self.alive) {
             span.pulse()?;
-            let is_granted = life.acl.is_some_and(|acl| self.viewer.is_granted(&acl));
+            let is_granted = life.acl.is_some_and(|acl| self.viewer.rights.may_see_past(&acl));
             if is_cut_off || !is_granted || !self.viewer.has_access_now(&znode) {
                 self.hide(life.id, FOREVER);
             }

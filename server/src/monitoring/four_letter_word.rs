@@ -76,14 +76,15 @@ async fn answer_uncounted(
     out: &mut StreamedAnswer,
 ) -> Result<(), ClientGone> {
     let status = shared.status.borrow().clone();
+    let may_see_hosts = asking.outbox().rights.may_see_hosts();
     let is_allowed = shared.config.four_letter_words.allows(name)
-        && (!asking.is_service() || matches!(word, Word::Ruok | Word::Isro | Word::Srvr));
+        && (may_see_hosts || matches!(word, Word::Ruok | Word::Isro | Word::Srvr));
     let text = match word {
         _ if !is_allowed => format!("{name} {NOT_ALLOWED}\n"),
         Word::Ruok => "imok".into(),
         Word::Isro if status.read_only => "ro".into(),
         Word::Isro => if status.serving { "rw" } else { "null" }.into(),
-        Word::Srvr if asking.is_service() => position(shared, &status),
+        Word::Srvr if !may_see_hosts => position(shared, &status),
         Word::Srvr
         | Word::Stat
         | Word::Cons

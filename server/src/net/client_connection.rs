@@ -146,7 +146,7 @@ impl ClientConnection {
     /// Creates the state for an accepted connection.
     pub fn new(shared: Arc<SharedState>, connection: Arc<Connection>) -> ClientConnection {
         let login = Login::new(&shared.config, &connection);
-        connection.outbox().identities = login.identities();
+        connection.outbox().rights = login.rights();
         ClientConnection {
             kept_alive_at_ms: shared.clock.monotonic_ms(),
             shared,
@@ -392,7 +392,7 @@ impl ClientConnection {
                     op_code: header.op_code,
                     body,
                     // Identities apply to all requests after the `auth` request.
-                    identities: self.login.identities(),
+                    rights: self.login.rights(),
                     received_us: self.received_us,
                 };
 

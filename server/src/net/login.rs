@@ -8,6 +8,7 @@ use rustls::pki_types::CertificateDer;
 use tracing::{info, warn};
 use znodefs_client::tls::{groups_of, issued_at, key_id, revocable, role_defect, role_of};
 use znodefs_core::authentication::{self, Rejection};
+use znodefs_core::rights::Rights;
 use znodefs_core::txn::Identity;
 use znodefs_wire::jute::put_buffer;
 use znodefs_wire::role::Role;
@@ -20,15 +21,15 @@ use crate::security::sasl::SaslExchange;
 use crate::security::tls::clients;
 use crate::shared::SharedState;
 use crate::shared::clients::{ClientRecord, RECORD_LIFETIME};
-use crate::shared::connection::{Connection, Identities, Outbox, RawRequest};
+use crate::shared::connection::{Connection, Outbox, RawRequest};
 use crate::shared::limits::{CREDENTIAL_LENGTH_MAX, IDENTITIES_MAX};
 use crate::shared::metrics::Limit;
 
 /// The authentication state of a connection.
 pub(super) struct Login {
-    identities: Identities,
+    rights: Arc<Rights>,
     /// The identities that the history knows, and the monotonic time in microseconds since when.
-    recorded: Option<(Identities, u64)>,
+    recorded: Option<(Arc<Rights>, u64)>,
     /// The ID of the client's key, and when its certificate was issued, in milliseconds since 1970.
     pub key: Option<(String, i64)>,
     is_admitted: bool,
@@ -39,13 +40,11 @@ impl Login {
     /// Creates the state of a new connection, with the identities that need no credential.
     pub(crate) fn new(config: &ServerConfig, connection: &Connection) -> Login {
         let address = authentication::ip_identity(connection.peer.ip());
-        let identities: Identities = if config.skip_acl {
-            Arc::from([address, Identity::superuser()])
-        } else {
-            Arc::from([address])
-        };
+        let mut identities = vec![address];
+        identities.extend(config.skip_acl.then(Identity::superuser));
         let is_admitted = config.authentication.admits(&identities);
-        Login { identities, is_admitted, recorded: None, key: None, sasl: SaslExchange::default() }
+        let rights = Arc::new(Rights::from(identities));
+        Login { rights, is_admitted, recorded: None, key: None, sasl: SaslExchange::default() }
     }
 
     /// Tells the history who the client is, at its first write, after each login, and from time
@@ -59,26 +58,26 @@ impl Login {
     ) {
         let Some(clients) = &shared.clients else { return };
         let is_known = self.recorded.as_ref().is_some_and(|(old, since_us)| {
-            Arc::ptr_eq(old, &request.identities)
+            Arc::ptr_eq(old, &request.rights)
                 && request.received_us < since_us + RECORD_LIFETIME.as_micros() as u64
         });
         let only_reads = [OpCode::Sync, OpCode::CloseSession].map(|op_code| op_code as i32);
         if is_known || only_reads.contains(&request.op_code) {
             return;
         }
-        self.recorded = Some((Arc::clone(&request.identities), request.received_us));
+        self.recorded = Some((Arc::clone(&request.rights), request.received_us));
         clients.add(ClientRecord {
             session,
             xid: request.xid,
             address: connection.peer.ip().to_canonical(),
-            users: ClientRecord::users(&request.identities),
-            is_service: authentication::is_service(&request.identities),
+            users: ClientRecord::users(request.rights.identities()),
+            is_service: request.rights.service_name().is_some(),
         });
     }
 
-    /// Returns the identities for requests that arrive now.
-    pub(crate) fn identities(&self) -> Identities {
-        Arc::clone(&self.identities)
+    /// Returns the rights of requests that arrive now.
+    pub(crate) fn rights(&self) -> Arc<Rights> {
+        Arc::clone(&self.rights)
     }
 
     /// Returns whether an operation changes this state.
@@ -152,7 +151,7 @@ impl Login {
             }
             // As in ZooKeeper, it confirms the certificate of the connection.
             Ok(Request::Auth { scheme: scheme @ "x509", .. })
-                if self.identities.iter().any(|identity| identity.scheme == scheme) =>
+                if self.rights.subject().is_some() =>
             {
                 (scheme, Ok(Vec::new()))
             }
@@ -253,15 +252,15 @@ impl Login {
         {
             return Err(defect);
         }
+        let mut proved = Vec::new();
         if role == Role::Service {
             let subject = subject.as_deref().filter(|_| settings.has_roles());
             let subject = subject.ok_or("a service needs a subject, and ssl.roles=true")?;
             let name = subject.strip_prefix("CN=").unwrap_or(subject);
             connection.set_service(name);
-            let mark = authentication::service_identity(name);
-            self.identities = [mark].into_iter().chain(self.identities.to_vec()).collect();
+            proved.push(authentication::service_identity(name));
         }
-        let mut proved = subject.map_or(Vec::new(), |one| settings.certificate_identities(one));
+        proved.extend(subject.map_or(Vec::new(), |one| settings.certificate_identities(one)));
         if settings.has_roles() {
             proved.extend(authentication::role_identities(role));
             proved.extend(groups_of(certificate).iter().map(authentication::group_identity));
@@ -280,19 +279,16 @@ impl Login {
         proved: Vec<Identity>,
         outbox: &mut Outbox,
     ) -> Result<(), Rejection> {
-        let mut all = self.identities.to_vec();
-        all.extend(proved.into_iter().filter(|identity| !self.identities.contains(identity)));
-        if authentication::is_service(&all) {
-            // Neither a password nor a setting widens its rights.
-            all.retain(|identity| !identity.is_superuser());
-        }
-        if all.len() > IDENTITIES_MAX {
+        let mut all = self.rights.identities().to_vec();
+        all.extend(proved.into_iter().filter(|one| !self.rights.identities().contains(one)));
+        let rights = Rights::from(all);
+        if rights.identities().len() > IDENTITIES_MAX {
             connection.limits().reached(Limit::Identities);
             return Err(Rejection::Failed(ErrorCode::AuthFailed));
         }
-        self.identities = all.into();
-        self.is_admitted = shared.config.authentication.admits(&self.identities);
-        outbox.identities = self.identities();
+        self.is_admitted = shared.config.authentication.admits(rights.identities());
+        self.rights = Arc::new(rights);
+        outbox.rights = self.rights();
         Ok(())
     }
 }

@@ -160,7 +160,7 @@ impl Pending {
     }
 
     fn write(&self, log: &AuditLog, operation: Operation<'_>, entry: AuditEntry<'_>) {
-        let identities = self.request.request.identities.iter();
+        let identities = self.request.request.rights.identities().iter();
         let user: Vec<String> = identities
             .filter(|identity| identity.scheme != "ip")
             .map(|identity| user(&identity.scheme, &identity.id))

@@ -180,8 +180,8 @@ impl Replica {
         if !view.watches.is_filtered(local_request::watcher(connection)) {
             return None;
         }
-        let identities = Arc::clone(&connection.outbox().identities);
-        self.processor.length_max(view.tree, path, &identities)
+        let rights = Arc::clone(&connection.outbox().rights);
+        self.processor.length_max(view.tree, path, &rights)
     }
 
     fn apply_to_sessions(&mut self, txn: &Txn, effects: &mut Effects) {

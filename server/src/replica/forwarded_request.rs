@@ -1,13 +1,14 @@
 //! Requests that learners forward to the leader. A learner sends the identities of a connection
 //! only once, and the leader remembers them. No I/O.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use hashbrown::HashMap;
 use serde::{Deserialize, Serialize};
 use znodefs_core::codec::{self, CodecError};
+use znodefs_core::rights::Rights;
 use znodefs_wire::SessionId;
-
-use crate::shared::connection::Identities;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ForwardedRequest {
@@ -20,7 +21,7 @@ pub(crate) struct ForwardedRequest {
     /// Whether the session is local, so that the leader does not know it.
     pub is_local: bool,
     /// The identities of the connection, or `None` if they are unchanged since the last request.
-    pub identities: Option<Identities>,
+    pub identities: Option<Arc<Rights>>,
     /// The record after the request header.
     #[serde(deserialize_with = "codec::shared::bytes")]
     pub body: Bytes,
@@ -50,7 +51,7 @@ pub(super) struct ForwardedIdentities {
 struct KnownIdentities {
     server: u8,
     connection: u64,
-    identities: Identities,
+    identities: Arc<Rights>,
 }
 
 impl ForwardedIdentities {
@@ -61,7 +62,7 @@ impl ForwardedIdentities {
         server: u8,
         request: &ForwardedRequest,
         is_open: bool,
-    ) -> Option<Identities> {
+    ) -> Option<Arc<Rights>> {
         let connection = request.connection;
         let Some(identities) = &request.identities else {
             let known = self.sessions.get(&request.session_id)?;
@@ -94,7 +95,7 @@ mod tests {
 
     fn request(connection: u64, user: Option<&str>) -> ForwardedRequest {
         let identity = |id: &str| Identity { scheme: "digest".into(), id: id.into() };
-        let identities = user.map(|user| Identities::from([identity(user)]));
+        let identities = user.map(|user| Arc::new(Rights::from(vec![identity(user)])));
         let body = Bytes::new();
         ForwardedRequest {
             session_id: SESSION,
@@ -112,7 +113,7 @@ mod tests {
         let mut known = ForwardedIdentities::default();
         let mut user = |server, request: &ForwardedRequest| {
             let identities = known.resolve(server, request, true)?;
-            Some(identities[0].id.clone())
+            Some(identities.identities()[0].id.clone())
         };
         assert_eq!(user(2, &request(5, None)), None);
         assert_eq!(user(2, &request(5, Some("bob"))).as_deref(), Some("bob"));

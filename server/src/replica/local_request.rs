@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use znodefs_core::WatchManager;
 use znodefs_core::tree::read_request::{self, Reader};
-use znodefs_core::tree::{DataTree, Service, WatcherId};
+use znodefs_core::tree::{DataTree, WatcherId};
 use znodefs_wire::watch::put_notification;
 use znodefs_wire::{
     AddWatchMode, Decoder, Encode, ErrorCode, EventType, OpCode, Request, RequestHeader, SessionId,
@@ -115,7 +115,7 @@ pub(crate) fn reply_length(
     match op_code {
         GetEphemerals | MultiRead | SetWatches | SetWatches2 => PENDING_REPLY_BYTES_LIMIT,
         GetData | GetChildren | GetChildren2 | GetAcl => {
-            let reader = Reader { session_id, identities: &[], room: 0 };
+            let reader = Reader { session_id, rights: &request.rights, room: 0 };
             let decoded = Request::decode(op_code, &mut Decoder::new(&request.body));
             let now = decoded.map_or(0, |decoded| read_request::length_max(tree, reader, &decoded));
             now.max(largest_write)
@@ -239,7 +239,7 @@ pub(crate) fn answer(
             return Ok(());
         }
     };
-    let (watcher, identities) = (watcher(connection), &request.identities);
+    let (watcher, rights) = (watcher(connection), &*request.rights);
     if sets_watches(&decoded) && watches.as_ref().is_some_and(|watches| watches.is_full(watcher)) {
         refuse_watch(connection, request, op_code, outbox, zxid);
         return Ok(());
@@ -248,7 +248,7 @@ pub(crate) fn answer(
         Request::SetWatches(sets) | Request::SetWatches2(sets) => {
             let Some(watches) = watches else { return Ok(()) };
             let readable =
-                watches.set_hidden_watches(tree, watcher, outbox.session_id, identities, sets);
+                watches.set_hidden_watches(tree, watcher, outbox.session_id, rights, sets);
             let tell = &mut |event_type, path: &str| {
                 let mut frame = BytesMut::new();
                 put_notification(&mut frame, Zxid(-1), event_type, path);
@@ -270,7 +270,7 @@ pub(crate) fn answer(
             });
         }
         read => {
-            let reader = Reader { session_id: outbox.session_id, identities, room };
+            let reader = Reader { session_id: outbox.session_id, rights, room };
             let limits = &connection.limits().settings.multi_read;
             let mut watch = None;
             let mut deletions = std::mem::take(&mut outbox.deletions);
@@ -309,9 +309,8 @@ pub(crate) fn follow(
     if !filter::follows(request.xid) {
         return;
     }
-    let (service, watcher) =
-        (Service::of(&request.identities, outbox.session_id), watcher(connection));
-    let is_hidden = |path: &str| service.is_some_and(|service| !service.sees_in(tree, path));
+    let (session_id, watcher) = (outbox.session_id, watcher(connection));
+    let is_hidden = |path: &str| !request.rights.may_know(tree, session_id, path);
     if watches.follow_read(tree, watcher, read, is_hidden).is_err() {
         report_unfiltered(connection, outbox);
     }

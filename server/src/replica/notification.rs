@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use znodefs_core::WatchManager;
-use znodefs_core::tree::access::is_allowed;
+use znodefs_core::tree::access::is_public;
 use znodefs_core::tree::{Applied, ChangedQueues, DataTree, TreeEvent, WatcherId};
 use znodefs_core::txn::Txn;
 use znodefs_wire::watch::put_notification;
-use znodefs_wire::{EventType, Permissions, filter};
+use znodefs_wire::{EventType, filter};
 
 use super::{Effects, Replica, local_request};
 use crate::shared::connection::{Connection, ConnectionId, Outbox};
@@ -66,11 +66,12 @@ impl Replica {
         let applied = tree.apply(txn, &mut |event: TreeEvent<'_>| {
             let event = TreeEvent { acl: queues.acl_of(&event), ..event };
             frame.clear();
-            let is_public = is_allowed(event.acl, Permissions::READ, &[]);
+            // Only a service can lack the right to a public znode, so the others need no lock here.
+            let is_public = is_public(event.acl);
             let mut is_unaware = |watcher: WatcherId| {
-                find(watcher.connection).filter(|it| !is_public || it.is_service()).is_some_and(
-                    |it| !readers.may_hear(event.path, event.acl, &it.outbox().identities),
-                )
+                find(watcher.connection)
+                    .filter(|it| !is_public || it.is_service())
+                    .is_some_and(|it| !readers.may_hear(event.path, event.acl, &it.outbox().rights))
             };
             let spared = (has_roles || !is_public).then(|| {
                 self.withheld.note(&event, watches, &mut is_unaware);
@@ -87,7 +88,7 @@ impl Replica {
                 let mut outbox = connection.outbox();
                 if !outbox.takes_output() {
                     closed.push(watcher);
-                } else if readers.may_hear(event.path, event.acl, &outbox.identities) {
+                } else if readers.may_hear(event.path, event.acl, &outbox.rights) {
                     outbox.put_event(&frame);
                     if has_roles && event.event_type == EventType::NodeDeleted {
                         outbox.deletions.note(event.path);
@@ -112,8 +113,8 @@ impl Replica {
         let finished = watches.finish(tree, watcher, &mut |watcher, notices| {
             let Some(connection) = find(watcher.connection) else { return };
             let mut outbox = connection.outbox();
-            let identities = Arc::clone(&outbox.identities);
-            notices.send(readers, &identities, |frame| {
+            let rights = Arc::clone(&outbox.rights);
+            notices.send(readers, &rights, |frame| {
                 outbox.put_event(frame);
                 outbox.takes_output()
             });

@@ -7,13 +7,10 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use tracing::info;
-use znodefs_core::request_processor::role_may_change;
-use znodefs_core::tree::{CONFIG_PATH, DataTree, DigestScan, access};
+use znodefs_core::tree::{CONFIG_PATH, DataTree, DigestScan};
 use znodefs_core::txn::{Txn, TxnBody};
 use znodefs_core::zab::{self, ServerId};
-use znodefs_wire::{
-    Decoder, Encode, ErrorCode, OpCode, Permissions, Request, Response, SessionId, TreeDigest,
-};
+use znodefs_wire::{Decoder, Encode, ErrorCode, OpCode, Request, Response, SessionId, TreeDigest};
 
 use super::submitted::{Origin, Submission};
 use super::{Effects, Replica};
@@ -130,8 +127,7 @@ impl Replica {
         effects: &mut Effects,
     ) -> Result<Response, ErrorCode> {
         let acl = tree.node(CONFIG_PATH).ok_or(ErrorCode::NoNode)?.acl();
-        access::check(acl, Permissions::WRITE, &request.identities)?;
-        if !role_may_change(&request.identities, CONFIG_PATH) {
+        if !request.rights.may_operate(acl) {
             return Err(ErrorCode::NoAuth);
         }
         match Request::decode(*op_code, &mut Decoder::new(&request.body)) {

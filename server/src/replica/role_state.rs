@@ -13,6 +13,7 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 use tracing::{debug, info, warn};
 use znodefs_core::request_processor::{EnsembleView, PendingRequest, SessionOwner};
+use znodefs_core::rights::Rights;
 use znodefs_core::session_id::PasswordKey;
 use znodefs_core::session_tracker::SessionTracker;
 use znodefs_core::tree::DataTree;
@@ -29,7 +30,7 @@ use super::sessions::moves::MOVE;
 use super::submitted::{Origin, ReadyReply, Submission, SubmittedRequests, SyncFor, WaitingClient};
 use super::{Effects, Replica};
 use crate::error::FatalError;
-use crate::shared::connection::{Connection, ConnectionId, Identities, Phase};
+use crate::shared::connection::{Connection, ConnectionId, Phase};
 use crate::shared::core_event::WriteRequest;
 
 /// The current role of this replica in its ensemble.
@@ -414,7 +415,7 @@ impl Replica {
         effects: &mut Effects,
     ) {
         let role_state = &mut self.role_state;
-        let known = &request.request.identities;
+        let known = &request.request.rights;
         let identities = match role_state.role {
             ServingRole::Leading => Some(Arc::clone(known)),
             // The leader remembers only the identities of sessions that it knows.
@@ -442,7 +443,7 @@ impl Replica {
     ) {
         if self.makes_transactions() {
             let server = self.config.server_id.byte();
-            self.make_transaction(tree, server, request, request.identities.as_ref(), effects);
+            self.make_transaction(tree, server, request, request.identities.as_deref(), effects);
             return;
         }
         match request.encode() {
@@ -477,7 +478,7 @@ impl Replica {
                 let known = role_state.identities.resolve(server, &request, is_open);
                 let database = Arc::clone(&self.database);
                 let tree = database.tree.read();
-                self.make_transaction(&tree, server, &request, known.as_ref(), effects);
+                self.make_transaction(&tree, server, &request, known.as_deref(), effects);
             }
             Err(error) => {
                 warn!(peer = %from, %error, "ignored a malformed request from another replica");
@@ -491,7 +492,7 @@ impl Replica {
         tree: &DataTree,
         server: u8,
         request: &ForwardedRequest,
-        identities: Option<&Identities>,
+        rights: Option<&Rights>,
         effects: &mut Effects,
     ) {
         if request.op_code == MOVE {
@@ -506,12 +507,13 @@ impl Replica {
             return;
         };
 
+        let unknown = Rights::default();
         let pending = PendingRequest {
             session_id: request.session_id,
             xid: request.xid,
             op_code,
             body: &request.body,
-            identities: identities.map_or(&[], |known| known),
+            rights: rights.unwrap_or(&unknown),
             owner: if request.is_local {
                 SessionOwner::LOCAL
             } else {
@@ -528,7 +530,7 @@ impl Replica {
         let wall_ms = self.now.wall_ms;
         let is_of_session = matches!(op_code, OpCode::CreateSession | OpCode::CloseSession);
         let prepared = self.prepare(|processor| {
-            if identities.is_some() || is_of_session {
+            if rights.is_some() || is_of_session {
                 return processor.prepare(tree, &pending, wall_ms);
             }
             // Without its role, a client could write more than with it. `SessionMoved` closes its

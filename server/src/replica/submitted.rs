@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
+use znodefs_core::rights::Rights;
 use znodefs_core::zab::SyncToken;
 use znodefs_wire::{ErrorCode, SessionId};
 
 use self::held::HeldRequests;
 use super::sessions::moves::MOVE;
-use crate::shared::connection::{Connection, ConnectionId, Identities};
+use crate::shared::connection::{Connection, ConnectionId};
 use crate::shared::core_event::WriteRequest;
 
 /// A request with its connection.
@@ -115,7 +116,7 @@ struct ConnectionQueue {
     held: HeldRequests,
     moving: Option<Move>,
     /// The identities that were last sent to the leader.
-    identities_sent: Option<Identities>,
+    identities_sent: Option<Arc<Rights>>,
 }
 
 #[derive(Debug, Default)]
@@ -174,8 +175,8 @@ impl SubmittedRequests {
     pub(crate) fn identities_to_send(
         &mut self,
         connection: ConnectionId,
-        identities: &Identities,
-    ) -> Option<Identities> {
+        identities: &Arc<Rights>,
+    ) -> Option<Arc<Rights>> {
         let sent = &mut self.queues.entry(connection).or_default().identities_sent;
         if sent.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, identities)) {
             return None;
@@ -343,8 +344,7 @@ mod tests {
 
     fn request(xid: i32) -> WriteRequest {
         let body = Bytes::new();
-        let request =
-            RawRequest { xid, op_code: 1, body, identities: Arc::new([]), received_us: 0 };
+        let request = RawRequest { xid, op_code: 1, body, rights: Arc::default(), received_us: 0 };
         WriteRequest { op_code: OpCode::Create, request }
     }
 
@@ -366,7 +366,7 @@ mod tests {
     #[test]
     fn identities_are_sent_with_the_first_request_and_after_changes() {
         let mut submitted = SubmittedRequests::default();
-        let (first, second): (Identities, Identities) = (Arc::new([]), Arc::new([]));
+        let (first, second): (Arc<Rights>, Arc<Rights>) = (Arc::default(), Arc::default());
         for (identities, is_sent) in
             [(&first, true), (&first, false), (&second, true), (&second, false)]
         {
@@ -380,7 +380,7 @@ mod tests {
     #[test]
     fn a_kept_connection_sends_its_identities_and_only_its_lost_writes_again() {
         let mut submitted = SubmittedRequests::default();
-        let identities: Identities = Arc::new([]);
+        let identities: Arc<Rights> = Arc::default();
         submitted.identities_to_send(CONNECTION, &identities);
         for xid in [1, 2] {
             submitted.push(CONNECTION, Submission::Write(WaitingClient::ForTxn(origin(xid))));

@@ -150,7 +150,7 @@ impl Core {
 }
 
 fn raw(xid: i32, op_code: i32, body: Bytes) -> RawRequest {
-    RawRequest { xid, op_code, body, identities: Arc::new([]), received_us: 0 }
+    RawRequest { xid, op_code, body, rights: Arc::default(), received_us: 0 }
 }
 
 /// Returns the numbers, zxids and errors of all replies in the outbox.
@@ -223,7 +223,7 @@ fn a_forwarded_write_fails_unless_the_leader_knows_the_identities_of_its_connect
     put_request(&mut out, 1, &Request::SetData { path: "/", data: None, version: -1 });
     let body = out.freeze().slice(12..);
     let mut set = |connection, known| forward(OpCode::SetData, connection, known, body.clone());
-    assert!(matches!(set(5, Some(Arc::from([]))), TxnBody::Change(_)));
+    assert!(matches!(set(5, Some(Arc::default())), TxnBody::Change(_)));
     assert!(matches!(set(5, None), TxnBody::Change(_)));
     assert_eq!(set(4, None), TxnBody::Error(ErrorCode::SessionMoved.code()));
 }

@@ -17,8 +17,8 @@ use tracing::debug;
 use znodefs_common::history::Login;
 use znodefs_core::txn::Identity;
 use znodefs_wire::SessionId;
-use znodefs_wire::role::SERVICE_SCHEME;
 use znodefs_wire::role::rule::GROUP_SCHEME;
+use znodefs_wire::role::{self, SERVICE_SCHEME};
 
 use crate::persistence::Disks;
 use crate::persistence::disk::file::free_space_of;
@@ -60,9 +60,8 @@ impl From<ClientRecord> for Login {
 
 impl ClientRecord {
     pub(crate) fn users(identities: &[Identity]) -> Vec<String> {
-        let is_shared = |one: &Identity| {
-            one.role().is_some() || [GROUP_SCHEME, SERVICE_SCHEME].contains(&&*one.scheme)
-        };
+        let is_shared =
+            |one: &Identity| [role::SCHEME, GROUP_SCHEME, SERVICE_SCHEME].contains(&&*one.scheme);
         let named = identities
             .iter()
             .filter(|one| one.scheme != "ip" && !one.is_superuser() && !is_shared(one));

@@ -21,8 +21,8 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
+use znodefs_core::rights::Rights;
 use znodefs_core::session_tracker::LastHeard;
-use znodefs_core::txn::Identity;
 use znodefs_wire::{Encode, ErrorCode, OpCode, ReplyHeader, SessionId, Zxid, put_frame};
 
 use crate::shared::deletions::Deletions;
@@ -33,9 +33,6 @@ use crate::shared::metrics::{LatencyMeter, Metrics, SentPackets};
 /// Identifies a connection in this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnectionId(pub u64);
-
-/// The identities of a connection, shared with its requests.
-pub(crate) type Identities = Arc<[Identity]>;
 
 /// The number of unsent bytes above which no more requests of a client are read or answered.
 pub(crate) const OUTBOX_SOFT_LIMIT: usize = 1 << 20;
@@ -69,7 +66,7 @@ pub struct RawRequest {
     pub op_code: i32,
     /// The record after the request header.
     pub body: Bytes,
-    pub identities: Identities,
+    pub rights: Arc<Rights>,
     /// The monotonic time in microseconds at which it arrived.
     pub received_us: u64,
 }
@@ -157,7 +154,7 @@ pub struct Outbox {
     pub(crate) key: Option<znodefs_wire::role::revocation::Revocable>,
     /// With `ssl.roles`, the last deletions that the client has heard of.
     pub(crate) deletions: Deletions,
-    pub identities: Identities,
+    pub rights: Arc<Rights>,
     /// Whether the connection is being closed because the client reads too slowly.
     pub overflowed: bool,
     pub stats: ConnectionStats,
@@ -246,7 +243,7 @@ impl Connection {
                 uses_tls: false,
                 key: None,
                 deletions: Deletions::default(),
-                identities: Arc::new([]),
+                rights: Arc::default(),
                 overflowed: false,
                 stats: ConnectionStats::default(),
                 uncounted: SentPackets::default(),
@@ -287,6 +284,7 @@ impl Connection {
         self.service.get_or_init(|| name.into());
     }
 
+    /// Returns whether the limits of services apply. [`Rights`] decides about access.
     pub(crate) fn is_service(&self) -> bool {
         self.service.get().is_some()
     }

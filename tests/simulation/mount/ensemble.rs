@@ -190,13 +190,12 @@ impl Ensemble {
         origin: Option<Origin>,
     ) {
         let state = &mut *self.state.lock();
-        let identities = &privacy::identities(session_id);
+        let rights = &privacy::identities(session_id).into();
         // During an upgrade, an older replica leads in every other second.
         let is_new = self.filtering == Filtering::All
             || self.filtering == Filtering::Some && self.clock.now_us() % 2_000_000 < 1_000_000;
         let body = &conditions::as_understood(op_code, body, is_new, self.mutation);
-        let request =
-            PendingRequest { session_id, xid: 1, op_code, body, identities, owner: OWNER };
+        let request = PendingRequest { session_id, xid: 1, op_code, body, rights, owner: OWNER };
         let time_ms = 1_000_000 + (self.clock.now_us() / 1000) as i64;
         let prepared = state.processor.prepare(&state.leader, &request, time_ms);
         self.commit(state, prepared.expect("a write"), origin);
@@ -388,8 +387,8 @@ impl Ensemble {
             let Some(connection) = connections.get(&number) else { return };
             let Server { tree, watches, .. } = &mut servers[server];
             let request = Request::decode(op_code, &mut Decoder::new(&body)).expect("a request");
-            let identities = &privacy::identities(session);
-            let reader = Reader { session_id: session, identities, room: usize::MAX };
+            let rights = &privacy::identities(session).into();
+            let reader = Reader { session_id: session, rights, room: usize::MAX };
             let mut out = BytesMut::new();
             let outcome = answer(&Default::default(), tree, reader, &request, &mut out);
             outcome.watch.into_iter().for_each(|watch| watches.add(number, watch));

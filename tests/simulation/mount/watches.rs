@@ -122,7 +122,7 @@ impl Watches {
         let finished = self.table.finish(tree, writer.map(watcher), &mut |watcher, notices| {
             notices.send(
                 &mut CheckedReaders::default(),
-                &[Identity::superuser()].into(),
+                &std::sync::Arc::new(vec![Identity::superuser()].into()),
                 |frame| {
                     let (event, mut detail) = decode(frame);
                     if let Some(EventDetail { is_rename: told @ Some(_), .. }) = &mut detail {

@@ -9,9 +9,9 @@ use znodefs_wire::stat::size;
 use znodefs_wire::{Acl, ErrorCode, path};
 
 use super::outstanding::NodeState;
-use super::rules::{is_above_queues, is_superuser};
 use super::size::SMALL_DATA_MAX;
 use super::{RequestContext, RequestProcessor};
+use crate::rights::{is_above_queues, is_queue};
 use crate::tree::{OwnerKind, ZOOKEEPER_PATH};
 
 /// The maximum bytes in the name of a marker or lock contender, and likewise in its data and its
@@ -33,27 +33,23 @@ const SERVICE_ENTRIES_MAX: usize = 8;
 /// Fails with `QuotaExceeded` if a service creates a znode with too long a path.
 pub(super) fn check_path(context: &RequestContext<'_>, path: &str) -> Result<(), ErrorCode> {
     let fits = path.len() <= SERVICE_PATH_MAX || path::is_within(path, LOCKS_PATH);
-    if fits || context.service().is_none() { Ok(()) } else { Err(ErrorCode::QuotaExceeded) }
+    if fits || context.rights.service_name().is_none() {
+        Ok(())
+    } else {
+        Err(ErrorCode::QuotaExceeded)
+    }
 }
 
 /// Fails with `QuotaExceeded` if a service stores too much metadata in an ACL. After `InvalidAcl`, a
 /// mount would go on without the metadata.
 pub(super) fn check_acl(context: &RequestContext<'_>, acl: &[Acl]) -> Result<(), ErrorCode> {
-    if context.service().is_none() {
+    if context.rights.service_name().is_none() {
         return Ok(());
     }
     let added = acl.iter().filter(|entry| entry.permissions.0 == 0 && entry.scheme != rule::SCHEME);
     let fits = added.clone().count() <= SERVICE_ENTRIES_MAX
         && added.map(|entry| entry.id.len()).sum::<usize>() <= SERVICE_METADATA_MAX;
     if fits { Ok(()) } else { Err(ErrorCode::QuotaExceeded) }
-}
-
-pub(super) fn is_queue(path: &str) -> bool {
-    path::parent(path) == Some(LOCKS_PATH)
-}
-
-fn is_bound(context: &RequestContext<'_>) -> bool {
-    context.identities.iter().any(|identity| identity.role().is_some()) && !is_superuser(context)
 }
 
 /// Fails with `QuotaExceeded` if a write leaves a marker, lock queue or contender too large, or
@@ -76,7 +72,7 @@ pub(super) fn check(
         && path::name(path).len() <= name_max
         && node.data_length <= data_max
         && size::of_acl(&node.acl) <= PART_MAX.into();
-    if fits || !is_bound(context) { Ok(()) } else { Err(ErrorCode::QuotaExceeded) }
+    if fits || !context.rights.has_bounds() { Ok(()) } else { Err(ErrorCode::QuotaExceeded) }
 }
 
 impl RequestProcessor {
@@ -90,7 +86,7 @@ impl RequestProcessor {
         asked: OwnerKind,
     ) -> OwnerKind {
         let has_file = || rule::locked_file(path).is_some_and(|it| self.node(context, &it).is_ok());
-        if is_queue(path) && is_bound(context) && !has_file() {
+        if is_queue(path) && context.rights.has_bounds() && !has_file() {
             OwnerKind::Container
         } else {
             asked

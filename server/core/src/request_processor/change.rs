@@ -10,8 +10,8 @@ use znodefs_wire::{CreateMode, Request, condition};
 
 use super::bounds;
 use super::outstanding::NodeState;
-use super::rules::{changed_acl, check_deletion, writes_only_by_rules};
-use super::{Checked, RequestContext, RequestProcessor, SessionOwner, reports, role_may_change};
+use super::rules::{changed_acl, check_deletion};
+use super::{Checked, RequestContext, RequestProcessor, SessionOwner};
 use crate::tree::{OwnerKind, TTL_MS_MAX, access, check_quota_data, ephemeral_length, is_built_in};
 use crate::txn::TxnChange;
 
@@ -51,19 +51,14 @@ impl RequestProcessor {
         context: &RequestContext<'_>,
         mut request: Request<'_>,
     ) -> Checked {
-        if let Some(service) = context.service() {
-            self.check_owner(context)?;
-            self.confine(context, service, &request)?;
-        }
         if let Request::Check { path, .. } | Request::SetAcl { path, .. } = &mut request
             && let Some((znode, existed_at)) = condition::parse(path)
         {
             self.check_owner(context)?;
-            validate(znode)?;
-            let node = self.node(context, znode).or(Err(condition::UNMET))?;
-            if context.service().is_none() {
-                self.permit_condition(context, znode, &node)?;
-            }
+            let node =
+                validate(znode).and_then(|()| self.node(context, znode).or(Err(condition::UNMET)));
+            self.writer(context).may_test(znode, node.as_ref().ok().map(|node| &node.acl))?;
+            let node = node?;
             if node.czxid > existed_at {
                 return Err(condition::UNMET);
             }
@@ -72,18 +67,9 @@ impl RequestProcessor {
                 return next_version(node.aversion, version).map(|_| TxnChange::Check);
             }
         }
+        let permitted = self.writer(context).may_send(&request, context.counter_min > 0);
+        permitted.or_else(|error| self.check_owner(context).and(Err(error)))?;
         match request {
-            Request::Create(CreateRequest { path, .. })
-            | Request::Delete { path, .. }
-            | Request::SetData { path, .. }
-            | Request::SetAcl { path, .. }
-                if !reports::permits(context, &request).unwrap_or_else(|| {
-                    role_may_change(context.identities, path)
-                        || writes_only_by_rules(context.identities)
-                }) =>
-            {
-                self.check_owner(context).and(Err(ErrorCode::NoAuth))
-            }
             Request::Create(create) => self.create(context, create),
             Request::Delete { path, version } => self.delete(context, path, version),
             Request::SetData { path, data, version } => self.set_data(context, path, data, version),
@@ -91,22 +77,6 @@ impl RequestProcessor {
             Request::Check { path, version } => self.check_version(context, path, version),
             _ => Err(ErrorCode::Unimplemented),
         }
-    }
-
-    /// A condition reveals when a znode was created and how often its ACL was set. So it is only for
-    /// clients with any permission, whose changes need it, and for the holder of a lock, which must
-    /// be able to release it after it has lost its access.
-    fn permit_condition(
-        &mut self,
-        context: &RequestContext<'_>,
-        path: &str,
-        node: &NodeState,
-    ) -> Result<(), ErrorCode> {
-        self.checked.check(&node.acl, Permissions::ALL, context.identities).or_else(|error| {
-            let is_own = |node: &NodeState| node.kind == OwnerKind::Ephemeral(context.session_id);
-            let holder = self.node(context, &path::join(path, path::HOLDER_NAME));
-            if is_own(node) || holder.as_ref().is_ok_and(is_own) { Ok(()) } else { Err(error) }
-        })
     }
 
     fn check_owner(&mut self, context: &RequestContext<'_>) -> Result<(), ErrorCode> {
@@ -130,7 +100,7 @@ impl RequestProcessor {
         if *self.last_acl == *acl {
             return Ok(self.last_acl.clone());
         }
-        let fixed = access::fixup_acl(acl, context.identities, self.options.schemes)?;
+        let fixed = access::fixup_acl(acl, context.rights, self.options.schemes)?;
         if acl.iter().any(|entry| entry.scheme == "auth") {
             self.count_expansion(access::encoded_length(&fixed))?;
         }
@@ -244,7 +214,7 @@ impl RequestProcessor {
             return Err(ErrorCode::BadArguments);
         }
         let parent = self.node(context, parent_path)?;
-        self.permit(context, path, &parent.acl, Permissions::DELETE)?;
+        self.writer(context).may_change(path, &parent.acl, Permissions::DELETE)?;
         let node = self.node(context, path)?;
         check_deletion(context, path, &node)?;
         next_version(node.version, version)?;
@@ -267,7 +237,7 @@ impl RequestProcessor {
         self.check_owner(context)?;
         validate(path)?;
         let mut node = self.node(context, path)?;
-        self.permit(context, path, &node.acl, Permissions::WRITE)?;
+        self.writer(context).may_change(path, &node.acl, Permissions::WRITE)?;
         check_quota_data(path, data.as_deref())?;
         let data_length = data.as_ref().map_or(0, Bytes::len) as i32;
         self.quotas.add(context, path, 0, i64::from(data_length) - i64::from(node.data_length))?;
@@ -291,7 +261,7 @@ impl RequestProcessor {
         validate(path)?;
         let acl = self.fixup_acl(context, acl)?;
         let mut node = self.node(context, path)?;
-        self.permit(context, path, &node.acl, Permissions::ADMIN)?;
+        self.writer(context).may_change(path, &node.acl, Permissions::ADMIN)?;
         // Before the version, like all permissions: with a wrong one, a mount asks whether it may.
         self.check_passage(context, path, &node, &acl)?;
         node.aversion = next_version(node.aversion, version)?;
@@ -324,13 +294,9 @@ impl RequestProcessor {
 
     fn check_version(&mut self, context: &RequestContext<'_>, path: &str, version: i32) -> Checked {
         self.check_owner(context)?;
-        validate(path)?;
-        let node = self.node(context, path)?;
-        // A service sees only what it may read.
-        if context.service().is_none() {
-            self.checked.check(&node.acl, Permissions::READ, context.identities)?;
-        }
-        next_version(node.version, version)?;
+        let node = validate(path).and_then(|()| self.node(context, path));
+        self.writer(context).may_check(path, node.as_ref().ok().map(|node| &node.acl))?;
+        next_version(node?.version, version)?;
         Ok(TxnChange::Check)
     }
 

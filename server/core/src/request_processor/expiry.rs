@@ -4,8 +4,8 @@
 use znodefs_wire::SessionId;
 use znodefs_wire::role::rule;
 
-use super::bounds::is_queue;
 use super::{EpochUsedUp, RequestProcessor, WriteTimes};
+use crate::rights::is_queue;
 use crate::tree::{DataTree, NodeRef, OwnerKind};
 use crate::txn::{Txn, TxnBody, TxnChange, TxnOrigin};
 

@@ -7,10 +7,10 @@ use tracing::{info, warn};
 use znodefs_wire::membership::{
     Member, conflict, member_lines, parse_line, parse_members, secure_address,
 };
-use znodefs_wire::{ErrorCode, Permissions, SessionId, Zxid};
+use znodefs_wire::{ErrorCode, SessionId, Zxid};
 
 use super::{EpochUsedUp, RequestContext, RequestProcessor};
-use crate::tree::{CONFIG_PATH, access};
+use crate::tree::CONFIG_PATH;
 use crate::txn::{Txn, TxnBody, TxnOrigin};
 use crate::zab::{Ensemble, ServerId};
 
@@ -74,11 +74,12 @@ impl RequestProcessor {
         if expected != -1 && Zxid(expected) != view.version {
             return Err(ErrorCode::BadVersion);
         }
-        if !super::role_may_change(context.identities, CONFIG_PATH) {
+        if !context.rights.role_may_change(CONFIG_PATH) {
             return Err(ErrorCode::NoAuth);
         }
         let node = self.node(context, CONFIG_PATH)?;
-        let permitted = access::check(&node.acl, Permissions::WRITE, context.identities);
+        let permitted =
+            context.rights.may_operate(&node.acl).then_some(()).ok_or(ErrorCode::NoAuth);
         // ZooKeeper accepts such IDs and then checks the permission.
         if parts(request.new_members.or(request.joining)).any(has_large_id) {
             permitted?;

@@ -1,27 +1,13 @@
-//! The restrictions that the roles of hosts (`ssl.roles`) impose regardless of ACLs, and the
-//! initial ACLs of a tree with roles. No I/O.
+//! The ACLs that a tree with roles (`ssl.roles`) begins with, and that new znodes inherit. No I/O.
 
 use znodefs_wire::request::CreateRequest;
-use znodefs_wire::role::{
-    ORIGIN_PATH, REVOKED_PATH, Role, is_default, is_private, with_permissions_of,
-};
+use znodefs_wire::role::{ORIGIN_PATH, Role, is_default, is_private, with_permissions_of};
 use znodefs_wire::{Acl, CreateMode, Permissions, Request, SessionId, Zxid};
 
 use super::{EpochUsedUp, RequestContext, RequestProcessor, SessionOwner};
+use crate::rights::Rights;
 use crate::tree::{DataTree, QUOTA_PATH, ZOOKEEPER_PATH};
 use crate::txn::{Identity, Txn, TxnBody, TxnOrigin};
-
-/// Returns whether the client's role, if it has one, lets it change a znode that no access rule
-/// covers.
-pub fn role_may_change(identities: &[Identity], path: &str) -> bool {
-    match identities.iter().find_map(Identity::role) {
-        None => true,
-        Some(Role::Writer) => {
-            ![ORIGIN_PATH, REVOKED_PATH, QUOTA_PATH].iter().any(|own| path.starts_with(own))
-        }
-        Some(role) => role.is_superuser(),
-    }
-}
 
 /// Returns the ACL of a znode that all hosts read, and writers change.
 pub(super) fn shared_acl() -> Vec<Acl> {
@@ -30,13 +16,8 @@ pub(super) fn shared_acl() -> Vec<Acl> {
 
 /// Returns the ACL for a new znode, if a client with a role asks for the default ACL in a parent
 /// that is closed to `world:anyone`.
-pub(super) fn inherited_acl(
-    identities: &[Identity],
-    asked: &[Acl],
-    parent: &[Acl],
-) -> Option<Vec<Acl>> {
-    identities.iter().find_map(Identity::role)?;
-    if !is_private(parent) || !is_default(asked) {
+pub(super) fn inherited_acl(rights: &Rights, asked: &[Acl], parent: &[Acl]) -> Option<Vec<Acl>> {
+    if !rights.inherits_acls() || !is_private(parent) || !is_default(asked) {
         return None;
     }
     let mut acl = with_permissions_of(asked, parent);
@@ -79,10 +60,10 @@ impl RequestProcessor {
         }
         let zxid = self.next_zxid()?;
         let session_id = SessionId(0);
-        let identities = &[Identity::superuser()];
+        let rights = &Rights::from(vec![Identity::superuser()]);
         let owner = SessionOwner::LOCAL;
         let context =
-            RequestContext { tree, zxid, time_ms, session_id, identities, owner, counter_min: 0 };
+            RequestContext { tree, zxid, time_ms, session_id, rights, owner, counter_min: 0 };
         self.checked.begin_request();
         let body = self.multi(&context, requests);
         let body = body.unwrap_or_else(|error| TxnBody::Error(error.code()));

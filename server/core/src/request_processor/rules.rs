@@ -1,23 +1,19 @@
-//! Enforces access rules ([`znodefs_wire::role::rule`]): who may change a znode below one, and
-//! which ACL it gets. No I/O.
-//!
-//! The queue of a file lock lies outside of its file's subtree. Each request for the queue is
-//! checked against the file's ACL, so a changed rule applies at once.
+//! Enforces access rules ([`znodefs_wire::role::rule`]): decides which ACL a new or changed znode
+//! gets, and keeps the rules themselves intact. No I/O.
 
 use std::sync::Arc;
 
 use znodefs_file_view::permission::search_bits;
-use znodefs_wire::filter::MARKER_PREFIX;
 use znodefs_wire::request::CreateRequest;
-use znodefs_wire::role::rule::{self, GROUP_SCHEME, LOCKS_PATH};
+use znodefs_wire::role::rule;
 use znodefs_wire::role::{self, Role};
-use znodefs_wire::{Acl, CreateMode, ErrorCode, Permissions, path};
+use znodefs_wire::{Acl, ErrorCode, Permissions, path};
 
 use super::outstanding::NodeState;
 use super::roles::{inherited_acl, shared_acl};
 use super::{RequestContext, RequestProcessor};
+use crate::rights::{Creation, Rights};
 use crate::tree::{OwnerKind, access};
-use crate::txn::Identity;
 
 /// The most warnings about refused ACLs in each [`WARNING_PERIOD_MS`].
 const WARNINGS_MAX: u32 = 10;
@@ -47,7 +43,7 @@ impl Refusals {
         if self.warnings < WARNINGS_MAX {
             self.warnings += 1;
             tracing::warn!(
-                host = %context.host(),
+                host = %context.rights.host(),
                 %path,
                 rule = %rule::top_of(ruled).unwrap_or_default(),
                 acl = %Acl::format_list(&Acl::without_hashes(asked)),
@@ -59,24 +55,12 @@ impl Refusals {
     }
 }
 
-/// Returns whether a client is a reader with a group, which writes only where a rule lets it.
-pub(super) fn writes_only_by_rules(identities: &[Identity]) -> bool {
-    identities.iter().any(|identity| identity.scheme == GROUP_SCHEME)
-        && identities.iter().find_map(Identity::role) == Some(Role::Reader)
-}
-
-pub(super) fn is_superuser(context: &RequestContext<'_>) -> bool {
-    context.identities.iter().any(Identity::is_superuser)
-}
-
-fn is_own_marker(context: &RequestContext<'_>, path: &str) -> bool {
-    let name = path.strip_prefix(MARKER_PREFIX);
-    name.is_some_and(|name| name.starts_with(&format!("{:x}-", context.session_id.0)))
-}
-
-/// Returns whether `path` is [`LOCKS_PATH`] or one of its ancestors other than the root.
-pub(super) fn is_above_queues(path: &str) -> bool {
-    path != "/" && path::is_within(LOCKS_PATH, path)
+/// Returns the ACL of a mount's status report. It has the subject of the host's certificate, so a
+/// host cannot report in another's name.
+fn report_acl(rights: &Rights) -> Arc<[Acl]> {
+    let permissions = Permissions::READ.union(Permissions::WRITE);
+    let own = rights.subject().map(|id| Acl { permissions, scheme: "x509".into(), id: id.into() });
+    own.into_iter().chain([Acl::world(Permissions::READ)]).collect()
 }
 
 /// Returns whether an ACL has a `rule:TOP` entry whose `TOP` is `path` or an ancestor.
@@ -91,7 +75,7 @@ fn outside_of_rules(
     path: &str,
     asked: Arc<[Acl]>,
 ) -> Result<Arc<[Acl]>, ErrorCode> {
-    if !rule::is_ruled(&asked) || is_superuser(context) && has_mark_for(&asked, path) {
+    if !rule::is_ruled(&asked) || context.rights.may_set_rules() && has_mark_for(&asked, path) {
         return Ok(asked);
     }
     let released = rule::released(&asked);
@@ -109,8 +93,7 @@ fn is_narrower(asked: &[Acl], ruled: &[Acl], kind: OwnerKind) -> bool {
 }
 
 fn is_own_host(context: &RequestContext<'_>, entry: &Acl) -> bool {
-    let is_it = |own: &Identity| own.scheme == entry.scheme && own.id == entry.id;
-    entry.scheme == "x509" && context.identities.iter().any(is_it)
+    entry.scheme == "x509" && context.rights.subject() == Some(entry.id.as_str())
 }
 
 /// Returns whether `asked` grants exactly what the rule's ACL `ruled` does. An extra entry for the
@@ -149,52 +132,11 @@ impl RequestProcessor {
         asked: &[Acl],
     ) -> Result<(), ErrorCode> {
         let is_refused = self.options.schemes.contains(role::SCHEME)
-            && !is_superuser(context)
+            && !context.rights.may_set_rules()
             && (path == "/" || context.tree.rules_below(path).next().is_some())
             && (search_bits(&node.acl) & !search_bits(asked) != 0
                 || !rule::is_ruled(&node.acl) && takes_rights_away(context, &node.acl, asked));
         if is_refused { Err(ErrorCode::NoAuth) } else { Ok(()) }
-    }
-
-    /// Checks that the client may change `path`, for which it needs a permission in `guard`: the
-    /// znode's ACL, or its parent's.
-    pub(super) fn permit(
-        &mut self,
-        context: &RequestContext<'_>,
-        path: &str,
-        guard: &Arc<[Acl]>,
-        wanted: Permissions,
-    ) -> Result<(), ErrorCode> {
-        let identities = context.identities;
-        let permitted = match self.rule_of_lock(context, path) {
-            Some(file) => self.checked.check(&file, Permissions::WRITE, identities),
-            // Only the metadata can change.
-            None if rule::is_ruled(guard) && wanted == Permissions::ADMIN => {
-                self.checked.check(guard, Permissions::WRITE, identities)
-            }
-            None if rule::is_ruled(guard) => self.checked.check(guard, wanted, identities),
-            None if !writes_only_by_rules(identities) => {
-                return self.checked.check(guard, wanted, identities);
-            }
-            None if wanted == Permissions::WRITE && is_own_marker(context, path) => Ok(()),
-            None => Err(ErrorCode::NoAuth),
-        };
-        // A host that has lost its access can still give its locks back.
-        let own = OwnerKind::Ephemeral(context.session_id);
-        permitted.or_else(|error| match self.node(context, path) {
-            Ok(node) if wanted == Permissions::DELETE && node.kind == own => Ok(()),
-            _ => Err(error),
-        })
-    }
-
-    /// Returns the ACL of the file that `path` locks, if that is below a rule.
-    fn rule_of_lock(&self, context: &RequestContext<'_>, path: &str) -> Option<Arc<[Acl]>> {
-        let file = rule::locked_file(path)?;
-        let find = |path: &str| self.node(context, path).ok();
-        // From the root down, since the name may have far more components than the tree has levels.
-        let ancestors = file.match_indices('/').map_while(|(end, _)| find(&file[..end]));
-        let nearest = find(&file).or_else(|| ancestors.last())?;
-        rule::is_ruled(&nearest.acl).then_some(nearest.acl)
     }
 
     /// Checks that the client may create a znode, and returns its ACL.
@@ -207,42 +149,26 @@ impl RequestProcessor {
         parent: &Arc<[Acl]>,
     ) -> Result<Arc<[Acl]>, ErrorCode> {
         let path = create.path;
-        if let Some(acl) = super::reports::acl(context, path) {
-            return Ok(acl);
-        }
-        let has_rule = rule::is_ruled(parent);
-        let is_sequential =
-            CreateMode::from_flags(create.flags).is_some_and(CreateMode::is_sequential);
-        if has_rule || writes_only_by_rules(context.identities) {
-            // Clients create all parents of a path, also those above their own rule.
-            if !is_sequential && self.outstanding.exists(context.tree, path) {
-                return Err(ErrorCode::NodeExists);
+        let creation = self.writer(context).may_create(create, kind, parent)?;
+        let sets_rule = context.rights.may_set_rules() && !kind.is_ephemeral();
+        let acl = match creation {
+            Creation::Report => return Ok(report_acl(context.rights)),
+            Creation::Marker => return outside_of_rules(context, path, asked),
+            Creation::AboveQueues => return Ok(shared_acl().into()),
+            Creation::InQueue => shared_acl(),
+            Creation::Child if sets_rule && rule::is_top(&asked, path) => return Ok(asked),
+            Creation::Child if rule::is_ruled(parent) => {
+                if is_narrower(&asked, parent, kind) {
+                    return Err(self.refusals.refuse(context, path, parent, &asked));
+                }
+                rule::applied(parent, &asked)
             }
-            let is_plain = kind == OwnerKind::Persistent
-                && !is_sequential
-                && create.data.as_ref().is_none_or(|data| data.is_empty());
-            if is_above_queues(path) {
-                return if is_plain { Ok(shared_acl().into()) } else { Err(ErrorCode::NoAuth) };
-            }
-            if kind.is_ephemeral() && is_own_marker(context, path) {
-                return outside_of_rules(context, path, asked);
-            }
-        }
-        self.permit(context, path, parent, Permissions::CREATE)?;
-        let acl = if self.rule_of_lock(context, path).is_some() {
-            shared_acl()
-        } else if is_superuser(context) && rule::is_top(&asked, path) && !kind.is_ephemeral() {
-            return Ok(asked);
-        } else if has_rule {
-            if is_narrower(&asked, parent, kind) {
-                return Err(self.refusals.refuse(context, path, parent, &asked));
-            }
-            rule::applied(parent, &asked)
-        } else {
-            let asked = outside_of_rules(context, path, Arc::clone(&asked))?;
-            match inherited_acl(context.identities, &asked, parent) {
-                Some(inherited) => inherited,
-                None => return Ok(asked),
+            Creation::Child => {
+                let asked = outside_of_rules(context, path, Arc::clone(&asked))?;
+                match inherited_acl(context.rights, &asked, parent) {
+                    Some(inherited) => inherited,
+                    None => return Ok(asked),
+                }
             }
         };
         self.count_expansion(
@@ -258,7 +184,7 @@ pub(super) fn check_deletion(
     path: &str,
     node: &NodeState,
 ) -> Result<(), ErrorCode> {
-    let is_kept = rule::is_top(&node.acl, path) && !is_superuser(context);
+    let is_kept = rule::is_top(&node.acl, path) && !context.rights.may_set_rules();
     if is_kept { Err(ErrorCode::NoAuth) } else { Ok(()) }
 }
 
@@ -274,7 +200,7 @@ pub(super) fn changed_acl(
     if asked.iter().any(rule::is_override) {
         let acl: Vec<_> = asked.iter().filter(|one| !rule::is_override(one)).cloned().collect();
         let is_valid = !acl.is_empty() && (!rule::is_ruled(&acl) || has_mark_for(&acl, path));
-        if !is_superuser(context) {
+        if !context.rights.may_set_rules() {
             return Err(ErrorCode::NoAuth);
         }
         return if is_valid { Ok(acl.into()) } else { Err(ErrorCode::InvalidAcl) };

@@ -13,7 +13,6 @@ use znodefs_wire::{Acl, Permissions, Zxid, path};
 
 use super::RequestContext;
 use super::outstanding::{NodeState, OutstandingChanges};
-use super::rules::is_superuser;
 use crate::tree::DataTree;
 use crate::tree::{OwnerKind, ZOOKEEPER_PATH};
 use crate::txn::TxnChange;
@@ -112,7 +111,7 @@ impl SizeLimit {
         node: &NodeState,
         bytes: i64,
     ) {
-        if path::is_within(path, ZOOKEEPER_PATH) && is_superuser(context) {
+        if path::is_within(path, ZOOKEEPER_PATH) && context.rights.may_exceed_size() {
             self.request.exempt += bytes;
         } else if may_use_reserve(path, node) {
             self.request.of_locks += bytes;
@@ -140,7 +139,8 @@ impl SizeLimit {
         let reserve = (self.bytes_max / RESERVE_DIVISOR).max(SHARES_MIN * SHARE);
         // A new rule may be longer than the ACLs that it replaces.
         let sets_access = || {
-            is_superuser(context) && changes.iter().all(|it| matches!(it, TxnChange::SetAcl { .. }))
+            context.rights.may_exceed_size()
+                && changes.iter().all(|it| matches!(it, TxnChange::SetAcl { .. }))
         };
         if excess <= 0 {
             self.borrowed.clear();
@@ -183,7 +183,7 @@ impl SizeLimit {
         changes: &[TxnChange],
     ) -> bool {
         let find = |path: &str| outstanding.node(context.tree, path);
-        let own = self.borrowed.entry(context.host().into()).or_default();
+        let own = self.borrowed.entry(context.rights.host().into()).or_default();
         let mut used = 0;
         own.retain(|path, czxid| {
             let node = find(path).filter(|node| node.czxid == *czxid);
@@ -209,7 +209,7 @@ impl SizeLimit {
         if self.warned_ms.is_none_or(|last| context.time_ms.abs_diff(last) >= WARNING_INTERVAL_MS) {
             self.warned_ms = Some(context.time_ms);
             tracing::warn!(
-                host = %context.host(),
+                host = %context.rights.host(),
                 path = %changes.iter().rev().find_map(written_path).unwrap_or("/"),
                 limit = self.bytes_max,
                 "rejected a write: the tree is full (delete znodes, or raise maxTreeBytes)"

@@ -1,34 +1,34 @@
-//! ACL checks: matching entries with the identities of a connection, and normalizing the lists that
-//! clients send (`ZooKeeperServer.checkACL`, `fixupACL`). No I/O.
+//! Matches ACL entries with the identities of a connection, caches the results, and normalizes the
+//! lists that clients send (`ZooKeeperServer.checkACL`, `fixupACL`). [`Rights`] decides what a match
+//! allows. No I/O.
 
 pub(super) mod lock_queues;
 mod rules;
-pub(super) mod service;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use smallvec::SmallVec;
-use znodefs_wire::path::CONFIG_PATH;
-use znodefs_wire::role::rule::{self, GROUP_SCHEME};
+use znodefs_wire::role::rule;
 use znodefs_wire::{Acl, ErrorCode, Permissions};
 
-use crate::authentication::is_service;
+use crate::rights::Rights;
 use crate::scheme::{Scheme, SchemeSet};
 use crate::txn::Identity;
 
-/// Returns whether a list grants any of the `wanted` permissions to one of the identities. An empty
-/// list grants everything to everyone. A service has only what a rule grants to its groups.
-pub fn is_allowed(acl: &[Acl], wanted: Permissions, identities: &[Identity]) -> bool {
-    if is_service(identities) {
-        let is_own = |entry: &Acl| identities.iter().any(|identity| matches(entry, identity));
-        let grants =
-            |entry: &Acl| entry.scheme == GROUP_SCHEME && entry.permissions.intersects(wanted);
-        return rule::is_ruled(acl) && acl.iter().any(|entry| grants(entry) && is_own(entry));
-    }
-    if acl.first().is_none_or(|first| is_anyone(first) && first.permissions.intersects(wanted)) {
-        return true;
-    }
+/// Returns whether a list lets every host read.
+pub fn is_public(acl: &[Acl]) -> bool {
+    grants_anyone(acl, Permissions::READ)
+}
+
+/// Returns whether a list grants any of the `wanted` permissions to `world:anyone`. An empty list
+/// does.
+pub(crate) fn grants_anyone(acl: &[Acl], wanted: Permissions) -> bool {
+    acl.is_empty() || acl.iter().any(|it| it.permissions.intersects(wanted) && is_anyone(it))
+}
+
+/// Returns whether an entry for one of the identities grants any of the `wanted` permissions.
+pub(crate) fn grants_by_name(acl: &[Acl], wanted: Permissions, identities: &[Identity]) -> bool {
     // A digest matches only an equal one. Comparing a word of the hash first keeps a long list
     // cheap for a client with many identities, and the time reveals no prefix of a hash.
     let (digests, others): (SmallVec<&Identity, 4>, SmallVec<&Identity, 4>) =
@@ -40,15 +40,9 @@ pub fn is_allowed(acl: &[Acl], wanted: Permissions, identities: &[Identity]) -> 
             let mut candidates = endings.iter().zip(&digests);
             candidates.any(|(ending, identity)| *ending == wanted && matches(entry, identity))
         }
-        _ => is_anyone(entry) || others.iter().any(|identity| matches(entry, identity)),
+        _ => others.iter().any(|identity| matches(entry, identity)),
     };
-    let grants = |entry: &Acl| entry.permissions.intersects(wanted) && is_granted(entry);
-    acl.iter().any(grants) || identities.iter().any(Identity::is_superuser)
-}
-
-/// Like [`is_allowed`], but fails with [`ErrorCode::NoAuth`].
-pub fn check(acl: &[Acl], wanted: Permissions, identities: &[Identity]) -> Result<(), ErrorCode> {
-    if is_allowed(acl, wanted, identities) { Ok(()) } else { Err(ErrorCode::NoAuth) }
+    acl.iter().any(|entry| entry.permissions.intersects(wanted) && is_granted(entry))
 }
 
 /// The results of the checks of one client, so that a multi, or a series of requests, searches each
@@ -57,9 +51,9 @@ pub fn check(acl: &[Acl], wanted: Permissions, identities: &[Identity]) -> Resul
 pub(crate) struct CheckedLists {
     /// By the address of the list, which is kept so that no other list gets that address.
     results: HashMap<(usize, Permissions), CheckedList>,
-    /// The identities to which the results apply.
-    identities: Vec<Identity>,
-    /// Whether `identities` are known to be those of the current request.
+    /// The client to which the results apply.
+    rights: Rights,
+    /// Whether `rights` are known to be those of the current request.
     is_current: bool,
 }
 
@@ -67,28 +61,22 @@ pub(crate) struct CheckedLists {
 type CheckedList = (Arc<[Acl]>, bool);
 
 impl CheckedLists {
-    /// Begins a request, which may have other identities than the last one.
+    /// Begins a request, which may be from another client than the last one.
     pub(crate) fn begin_request(&mut self) {
         self.is_current = false;
     }
 
-    /// Like [`check`]. All calls of a request must have the same `identities`.
-    pub(crate) fn check(
-        &mut self,
-        acl: &Arc<[Acl]>,
-        wanted: Permissions,
-        identities: &[Identity],
-    ) -> Result<(), ErrorCode> {
+    /// Like [`Rights::has`]. All calls of a request must have the same `rights`.
+    pub(crate) fn has(&mut self, rights: &Rights, wanted: Permissions, acl: &Arc<[Acl]>) -> bool {
         if acl.len() <= UNCACHED_LENGTH_MAX {
-            return check(acl, wanted, identities);
+            return rights.has(wanted, acl);
         }
-        if !std::mem::replace(&mut self.is_current, true) && self.identities != identities {
+        if !std::mem::replace(&mut self.is_current, true) && self.rights != *rights {
             self.results = HashMap::new();
-            self.identities = identities.to_vec();
+            self.rights = rights.clone();
         }
         let result = self.results.entry((acl.as_ptr().addr(), wanted));
-        let search = || (Arc::clone(acl), is_allowed(acl, wanted, identities));
-        if result.or_insert_with(search).1 { Ok(()) } else { Err(ErrorCode::NoAuth) }
+        result.or_insert_with(|| (Arc::clone(acl), rights.has(wanted, acl))).1
     }
 }
 
@@ -96,32 +84,31 @@ impl CheckedLists {
 /// once for each watcher.
 #[derive(Debug, Default)]
 pub struct CheckedReaders {
-    /// By the addresses of the list and the identities, which are kept so that no others get them.
+    /// By the addresses of the list and the rights, which are kept so that no others get them.
     results: HashMap<(usize, usize), CheckedReader>,
 }
 
-/// A list with its result, and the identities to which that applies.
-type CheckedReader = (CheckedList, Arc<[Identity]>);
+/// A list with its result, and the client to which that applies.
+type CheckedReader = (CheckedList, Arc<Rights>);
 
 impl CheckedReaders {
-    /// Returns whether a client with these identities gets an event of a znode with this list.
-    pub fn may_hear(&mut self, path: &str, acl: &Arc<[Acl]>, identities: &Arc<[Identity]>) -> bool {
-        self.may_read(acl, identities)
-            || path == CONFIG_PATH && is_allowed(acl, Permissions::READ, &[])
+    /// Returns whether a client gets an event of a znode with this list.
+    pub fn may_hear(&mut self, path: &str, acl: &Arc<[Acl]>, rights: &Arc<Rights>) -> bool {
+        Rights::may_hear(path, acl, self.may_read(acl, rights))
     }
 
-    /// Returns whether a client with these identities may read a znode with this list.
-    pub fn may_read(&mut self, acl: &Arc<[Acl]>, identities: &Arc<[Identity]>) -> bool {
-        let search = || is_allowed(acl, Permissions::READ, identities);
+    /// Returns whether a client may read a znode with this list.
+    pub fn may_read(&mut self, acl: &Arc<[Acl]>, rights: &Arc<Rights>) -> bool {
+        let search = || rights.has(Permissions::READ, acl);
         if acl.len() <= UNCACHED_LENGTH_MAX {
             return search();
         }
         if self.results.len() >= CHECKED_READERS_MAX {
             self.results.clear();
         }
-        let entry = self.results.entry((acl.as_ptr().addr(), identities.as_ptr().addr()));
+        let entry = self.results.entry((acl.as_ptr().addr(), Arc::as_ptr(rights).addr()));
         let ((_, is_allowed), _) =
-            entry.or_insert_with(|| ((Arc::clone(acl), search()), Arc::clone(identities)));
+            entry.or_insert_with(|| ((Arc::clone(acl), search()), Arc::clone(rights)));
         *is_allowed
     }
 }
@@ -135,7 +122,7 @@ fn is_anyone(entry: &Acl) -> bool {
     entry.scheme == "world" && entry.id == "anyone"
 }
 
-fn matches(entry: &Acl, identity: &Identity) -> bool {
+pub(crate) fn matches(entry: &Acl, identity: &Identity) -> bool {
     entry.scheme == identity.scheme
         && Scheme::find(&entry.scheme)
             .is_some_and(|scheme| (scheme.matches)(&entry.id, &identity.id))
@@ -166,7 +153,7 @@ pub fn encoded_length(acl: &[Acl]) -> usize {
 /// authenticated.
 pub fn fixup_acl(
     acl: &[Acl],
-    identities: &[Identity],
+    rights: &Rights,
     schemes: SchemeSet,
 ) -> Result<Arc<[Acl]>, ErrorCode> {
     if let [entry] = acl
@@ -186,14 +173,13 @@ pub fn fixup_acl(
             continue;
         }
         match entry.scheme.as_str() {
-            "auth" => expand_auth(entry, identities, &mut fixed)?,
+            "auth" => expand_auth(entry, rights.identities(), &mut fixed)?,
             name if schemes.contains(name) && is_well_formed(entry) => fixed.push(entry.clone()),
             _ => return Err(ErrorCode::InvalidAcl),
         }
     }
     // A new rule is added to whatever metadata a znode has, which must not be able to prevent it.
-    let changes_rule =
-        || fixed.iter().any(rule::is_override) && identities.iter().any(Identity::is_superuser);
+    let changes_rule = || fixed.iter().any(rule::is_override) && rights.may_set_rules();
     if fixed.is_empty() || fixed.len() > ENTRIES_MAX && !changes_rule() {
         return Err(ErrorCode::InvalidAcl);
     }
@@ -235,12 +221,24 @@ mod tests {
     use super::*;
     use crate::testing::{acl, identity};
 
+    fn is_allowed(acl: &[Acl], wanted: Permissions, identities: &[Identity]) -> bool {
+        Rights::from(identities.to_vec()).has(wanted, acl)
+    }
+
+    fn fixup_acl(
+        acl: &[Acl],
+        identities: &[Identity],
+        schemes: SchemeSet,
+    ) -> Result<Arc<[Acl]>, ErrorCode> {
+        super::fixup_acl(acl, &identities.to_vec().into(), schemes)
+    }
+
     #[test]
     fn events_search_a_long_list_once_for_each_reader() {
         let entries: Vec<String> = (0..9).map(|host| format!("ip:10.0.0.{host}:r")).collect();
         let list: Arc<[Acl]> = acl(&entries.join(",")).into();
-        let reader: Arc<[Identity]> = [identity("ip", "10.0.0.8")].into();
-        let stranger: Arc<[Identity]> = [identity("ip", "10.0.0.9")].into();
+        let reader = Arc::new(Rights::from(vec![identity("ip", "10.0.0.8")]));
+        let stranger = Arc::new(Rights::from(vec![identity("ip", "10.0.0.9")]));
         let mut checked = CheckedReaders::default();
         for _ in 0..3 {
             assert!(checked.may_read(&list, &reader));
@@ -366,16 +364,17 @@ mod tests {
         let long: Arc<[Acl]> = acl(&entries.collect::<Vec<_>>().join(",")).into();
         let other: Arc<[Acl]> = long[..999].into();
         let identities = [identity("digest", "guest:samehash="), identity("digest", &long[999].id)];
+        let rights = Rights::from(identities.to_vec());
         let mut checked = CheckedLists::default();
         for _ in 0..1000 {
             checked.begin_request();
-            assert_eq!(checked.check(&long, Permissions::READ, &identities), Ok(()));
-            assert!(checked.check(&long, Permissions::WRITE, &identities).is_err());
-            assert!(checked.check(&other, Permissions::READ, &identities).is_err());
+            assert!(checked.has(&rights, Permissions::READ, &long));
+            assert!(!checked.has(&rights, Permissions::WRITE, &long));
+            assert!(!checked.has(&rights, Permissions::READ, &other));
         }
         assert_eq!(checked.results.len(), 3);
         checked.begin_request();
-        assert!(checked.check(&long, Permissions::READ, &identities[..1]).is_err());
+        assert!(!checked.has(&identities[..1].to_vec().into(), Permissions::READ, &long));
         assert_eq!(checked.results.len(), 1);
     }
 }

@@ -12,12 +12,10 @@ use znodefs_wire::{Encode, Request, Stat, filter};
 
 use super::QueueFilter;
 use super::access;
-use super::access::service::Service;
 use super::data_tree::{DataTree, NodeRef};
 use super::listing::LISTED_AT_ONCE_MAX;
 use super::watch_manager::WatchKind;
-use crate::authentication::is_service;
-use crate::txn::Identity;
+use crate::rights::Rights;
 pub use multi::MultiReadLimits;
 
 /// The largest size of a record without data, children or other lists.
@@ -41,8 +39,7 @@ pub struct ReadOutcome<'r> {
 pub struct Reader<'a> {
     /// The session of the client.
     pub session_id: SessionId,
-    /// The identities of its connection, including the address.
-    pub identities: &'a [Identity],
+    pub rights: &'a Rights,
     /// The largest allowed length of the record in bytes.
     pub room: usize,
 }
@@ -61,22 +58,6 @@ impl From<ErrorCode> for ReadError {
 }
 
 impl Reader<'_> {
-    /// Returns the znode that a read names, or `None` if it is missing. `check` tests its ACL.
-    ///
-    /// Every read finds its znode here, so a service learns nothing about other paths.
-    fn find<'t>(
-        &self,
-        tree: &'t DataTree,
-        path: &str,
-        check: impl FnOnce(NodeRef<'t>) -> Result<(), ErrorCode>,
-    ) -> Result<Option<NodeRef<'t>>, ErrorCode> {
-        match Service::of(self.identities, self.session_id) {
-            None => tree.node(path).map(|node| check(node).map(|()| node)).transpose(),
-            Some(service) if service.sees_in(tree, path) => Ok(tree.node(path)),
-            Some(_) => Err(ErrorCode::NoAuth),
-        }
-    }
-
     /// Checks the length of a record before anything is appended.
     fn check_reply_length(&self, list_length: usize) -> Result<(), ReadError> {
         let length = SMALL_LENGTH + list_length;
@@ -105,22 +86,19 @@ pub fn answer<'r>(
             let sets = watch && result.is_ok();
             (result, sets.then_some((path, WatchKind::Data)))
         }
-        Request::GetChildren { path, watch } => {
-            let filter = QueueFilter::of(tree, path, reader.identities);
-            let result = readable(tree, reader, path)
-                .and_then(|node| get_children(node, filter, reader, out))
-                .map(|_| ());
-            let sets = watch && result.is_ok();
-            (result, sets.then_some((path, WatchKind::Children)))
-        }
         Request::GetChildren2 { path, .. } if let Some(asked) = filter::changes_of(path) => {
             (get_changed_children(tree, reader, asked, out), None)
         }
-        Request::GetChildren2 { path, watch } => {
-            let filter = QueueFilter::of(tree, path, reader.identities);
-            let result = readable(tree, reader, path)
-                .and_then(|node| get_children(node, filter, reader, out))
-                .map(|node| node.stat().encode(out));
+        Request::GetChildren { path, watch } | Request::GetChildren2 { path, watch } => {
+            let with_stat = matches!(request, Request::GetChildren2 { .. });
+            let directory = reader.rights.may_list(tree, reader.session_id, path, watch);
+            let result = directory.map_err(ReadError::from).and_then(|directory| {
+                get_children(directory.node, directory.filter, reader, out)?;
+                if with_stat {
+                    directory.stat().encode(out);
+                }
+                Ok(())
+            });
             let sets = watch && result.is_ok();
             (result, sets.then_some((path, WatchKind::Children)))
         }
@@ -175,10 +153,7 @@ fn answer_unwatched(
         }
         Request::GetAllChildrenNumber { path } => {
             readable(tree, reader, path)?;
-            let is_closed = |(_, top): (_, NodeRef<'_>)| {
-                !access::is_allowed(top.acl(), Permissions::READ, reader.identities)
-            };
-            if is_service(reader.identities) && tree.rules_below(path).any(is_closed) {
+            if !reader.rights.may_count_below(tree, path) {
                 return Err(ErrorCode::NoAuth.into());
             }
             let number = tree.all_children_number(path).ok_or(ErrorCode::NoNode)?;
@@ -186,10 +161,9 @@ fn answer_unwatched(
             Ok(())
         }
         Request::WhoAmI => {
-            let has_role = reader.identities.iter().any(|identity| identity.role().is_some());
-            let is_host = has_role && !is_service(reader.identities);
-            out.put_i32(reader.identities.len() as i32 + i32::from(is_host));
-            for identity in reader.identities {
+            let (identities, is_host) = (reader.rights.identities(), reader.rights.is_host());
+            out.put_i32(identities.len() as i32 + i32::from(is_host));
+            for identity in identities {
                 put_ustring(out, &identity.scheme);
                 put_ustring(out, access::user_name(identity));
             }
@@ -214,8 +188,7 @@ fn readable<'t>(
     reader: Reader<'_>,
     path: &str,
 ) -> Result<NodeRef<'t>, ReadError> {
-    let check = |node: NodeRef<'_>| access::check(node.acl(), Permissions::READ, reader.identities);
-    Ok(reader.find(tree, path, check)?.ok_or(ErrorCode::NoNode)?)
+    Ok(reader.rights.may_read(tree, reader.session_id, path)?.ok_or(ErrorCode::NoNode)?)
 }
 
 fn exists(
@@ -238,19 +211,19 @@ fn get_data(node: NodeRef<'_>, reader: Reader<'_>, out: &mut BytesMut) -> Result
     Ok(())
 }
 
-fn get_children<'t>(
-    node: NodeRef<'t>,
+fn get_children(
+    node: NodeRef<'_>,
     filter: Option<QueueFilter<'_>>,
     reader: Reader<'_>,
     out: &mut BytesMut,
-) -> Result<NodeRef<'t>, ReadError> {
+) -> Result<(), ReadError> {
     reader.check_reply_length(node.listing_length())?;
     match filter {
         // This listing differs between clients, so it must not be cached.
         Some(_) => put_names(node.child_nodes(), filter, out),
         None => node.put_listing(out),
     }
-    Ok(node)
+    Ok(())
 }
 
 /// Answers the request for [`filter::changes_path`], with no more work than a listing at once.
@@ -268,10 +241,9 @@ fn get_changed_children(
     let mut checked = access::CheckedLists::default();
     let changed = node.child_nodes().filter(|child| {
         let Stat { mzxid, pzxid, .. } = child.stat();
-        mzxid.max(pzxid) > since
-            || checked.check(child.acl(), Permissions::READ, reader.identities).is_err()
+        mzxid.max(pzxid) > since || !checked.has(reader.rights, Permissions::READ, child.acl())
     });
-    put_names(changed, QueueFilter::of(tree, directory, reader.identities), out);
+    put_names(changed, reader.rights.queue_filter(tree, directory), out);
     Stat::default().encode(out);
     Ok(())
 }
@@ -295,11 +267,10 @@ fn get_acl(
     path: &str,
     out: &mut BytesMut,
 ) -> Result<(), ReadError> {
-    let wanted = Permissions::READ.union(Permissions::ADMIN);
-    let check = |node: NodeRef<'_>| access::check(node.acl(), wanted, reader.identities);
-    let node = reader.find(tree, path, check)?.ok_or(ErrorCode::NoNode)?;
+    let node =
+        reader.rights.may_read_acl(tree, reader.session_id, path)?.ok_or(ErrorCode::NoNode)?;
     reader.check_reply_length(access::encoded_length(node.acl()))?;
-    if access::is_allowed(node.acl(), Permissions::ADMIN, reader.identities) {
+    if reader.rights.may_see_hashes(node.acl()) {
         put_acl_list(out, node.acl());
     } else {
         put_acl_list(out, &Acl::without_hashes(node.acl()));

@@ -2,7 +2,6 @@
 //! so the asking connection's task builds it while it holds no lock. The core thread has no part in it.
 
 use bytes::BytesMut;
-use znodefs_core::txn::Identity;
 use znodefs_wire::path::clients::{self, Entry, Page};
 use znodefs_wire::{Encode, ErrorCode};
 
@@ -28,18 +27,13 @@ impl ClientConnection {
         let Some((cursor, request)) = self.connection.outbox().front_local().and_then(asked) else {
             return;
         };
-        let data = may_ask(&self.shared, &request.identities).then(|| {
+        let data = request.rights.may_inspect(self.shared.config.skip_acl).then(|| {
             let mut data = BytesMut::new();
             page(&self.shared, cursor).encode(&mut data);
             Some(data.freeze())
         });
         self.answer_with(&request, data.ok_or(ErrorCode::NoAuth));
     }
-}
-
-/// `skipACL` makes every client a superuser, which must not bypass the whitelist of `cons`.
-fn may_ask(shared: &SharedState, identities: &[Identity]) -> bool {
-    !shared.config.skip_acl && identities.iter().any(Identity::is_superuser)
 }
 
 fn page(shared: &SharedState, cursor: u64) -> Page {
@@ -55,8 +49,8 @@ fn page(shared: &SharedState, cursor: u64) -> Page {
 fn entry(shared: &SharedState, connection: &Connection) -> Option<Entry> {
     let outbox = Some(connection.outbox()).filter(|outbox| outbox.phase == Phase::Established)?;
     let (session, requests) = (outbox.session_id, outbox.stats.received);
-    let certified = outbox.identities.iter().find(|identity| identity.scheme == "x509");
-    let subject = certified.map(|identity| identity.id.chars().take(SUBJECT_LENGTH_MAX).collect());
+    let subject =
+        outbox.rights.subject().map(|subject| subject.chars().take(SUBJECT_LENGTH_MAX).collect());
     drop(outbox);
 
     let watches = shared.database.watches.lock().count_of(watcher(connection)).into();

@@ -28,6 +28,7 @@ impl ClientConnection {
         let outbox = self.connection.outbox();
         let next = outbox.front_local().filter(|(it, _)| outbox.has_room() && path(it).is_some());
         let Some(request) = next.map(|(request, _)| request.clone()) else { return };
+        let session_id = outbox.session_id;
         drop(outbox);
 
         if let Some(path) = path(&request).filter(|it| *it != NEXT_PATH && !self.history.is_awaited)
@@ -37,7 +38,8 @@ impl ClientConnection {
             };
             let (key, issued_ms) = self.login.key.clone().unzip();
             let asker = Asker {
-                identities: request.identities.clone(),
+                rights: request.rights.clone(),
+                session_id,
                 name: key.unwrap_or_else(|| self.connection.peer.ip().to_canonical().to_string()),
                 issued_ms,
             };

@@ -4,14 +4,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use znodefs_core::tree::{
-    DataTree, LISTED_AT_ONCE_MAX, Listing, QueueFilter, Service, WatchKind, access,
-};
-use znodefs_wire::role::rule::LOCKS_PATH;
-use znodefs_wire::{Permissions, Request, SessionId};
+use znodefs_core::tree::{LISTED_AT_ONCE_MAX, Listing, WatchKind};
+use znodefs_wire::Request;
 
 use crate::net::client_connection::ClientConnection;
-use crate::replica::local_request::{self, ListingRequest};
+use crate::replica::local_request;
 use crate::shared::connection::{PENDING_REPLY_BYTES_LIMIT, RawRequest};
 use crate::shared::metrics::Limit;
 
@@ -53,11 +50,16 @@ impl ClientConnection {
         let Some(request) = self.next_listing() else { return false };
         let shared = Arc::clone(&self.shared);
         let tree = shared.database.tree.read();
-        let length = local_request::reply_length(&tree, SessionId(0), 0, &request);
+        let session_id = self.connection.outbox().session_id;
+        let length = local_request::reply_length(&tree, session_id, 0, &request);
         let asked = local_request::listing(&request).filter(|asked| {
-            is_long_listing(&request, length) && self.may_list(&tree, &request, asked)
+            is_long_listing(&request, length) && (!asked.watch || self.has_room_for_watch())
         });
-        let Some(asked) = asked else {
+        let listed = asked.and_then(|asked| {
+            let directory = request.rights.may_list(&tree, session_id, asked.path, asked.watch);
+            Some((asked, directory.ok()?))
+        });
+        let Some((asked, directory)) = listed else {
             // The reply has become short, for example an error.
             self.connection.outbox().set_reply_length(0);
             return false;
@@ -76,8 +78,7 @@ impl ClientConnection {
         }
         let Some(mut one) = current.or_else(begin) else { return false };
         let most = if one.beginnings < ATTEMPTS_MAX { SLICE } else { usize::MAX };
-        let filter = QueueFilter::of(&tree, asked.path, &request.identities);
-        if one.listing.advance(&tree, filter, most) {
+        if one.listing.advance(&tree, directory.filter, most) {
             self.listing = Some(one);
             return true;
         }
@@ -90,10 +91,7 @@ impl ClientConnection {
         }
         outbox.pop_local();
         self.take_output(&mut outbox);
-        let stat = tree.node(asked.path).filter(|_| asked.with_stat).map(|node| {
-            let is_passing = connection.is_service() && asked.path == LOCKS_PATH;
-            if is_passing { Service::passing_stat(node) } else { node.stat() }
-        });
+        let stat = asked.with_stat.then(|| directory.stat());
         outbox.put_listing(one.listing.into_reply(&tree, request.xid, stat));
         if asked.watch {
             watches.add(asked.path, local_request::watcher(&connection), WatchKind::Children);
@@ -106,16 +104,8 @@ impl ClientConnection {
         false
     }
 
-    /// Returns whether the client has the permission to read the znode and to set the watch.
-    fn may_list(&self, tree: &DataTree, request: &RawRequest, asked: &ListingRequest<'_>) -> bool {
-        let watcher = local_request::watcher(&self.connection);
-        let may_read = |acl| match Service::of(&request.identities, SessionId(0)) {
-            Some(_) if asked.path == LOCKS_PATH => !asked.watch,
-            Some(service) => service.sees_in(tree, asked.path),
-            None => access::is_allowed(acl, Permissions::READ, &request.identities),
-        };
-        tree.node(asked.path).is_some_and(|node| may_read(node.acl()))
-            && !(asked.watch && self.shared.database.watches.lock().is_full(watcher))
+    fn has_room_for_watch(&self) -> bool {
+        !self.shared.database.watches.lock().is_full(local_request::watcher(&self.connection))
     }
 
     /// Reserves the memory for a listing. Otherwise lets the connection wait for it.

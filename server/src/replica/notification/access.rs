@@ -106,8 +106,8 @@ impl Replica {
         let find = |watcher: WatcherId| self.by_connection.get(&ConnectionId(watcher.connection));
         // Whether a connection may read the znode before and after the transaction.
         let mut access = |watcher| {
-            let identities = Arc::clone(&find(watcher)?.outbox().identities);
-            Some([node.acl(), acl].map(|acl| self.readers.may_read(acl, &identities)))
+            let rights = Arc::clone(&find(watcher)?.outbox().rights);
+            Some([node.acl(), acl].map(|acl| self.readers.may_read(acl, &rights)))
         };
         let mut notices: Vec<Notice> = Vec::new();
         // A service has nothing through `world`, so any other rule may change its access.
@@ -128,9 +128,10 @@ impl Replica {
             }
             watches.restore(path, spared);
         }
-        let mut wake_waiters = |contender: &str, only_services: bool| {
+        let sees_all = |it| find(it).is_none_or(|it| it.outbox().rights.may_see_all_contenders());
+        let mut wake_waiters = |contender: &str, is_open_to_hosts: bool| {
             for it in watches.watchers_at(contender).collect::<Vec<_>>() {
-                if (!only_services || find(it).is_some_and(|it| it.is_service()))
+                if !(is_open_to_hosts && sees_all(it))
                     && access(it) == Some([true, false])
                     && watches.remove(contender, it, WatcherType::Data)
                 {

@@ -168,7 +168,7 @@ async fn replies_that_outgrow_their_estimate_stay_within_the_budget() {
     let mut frame = BytesMut::new();
     put_request(&mut frame, 1, &get("/a"));
     let (op_code, body) = (OpCode::GetData as i32, frame.freeze().slice(12..));
-    let request = RawRequest { xid: 1, op_code, body, identities: Arc::new([]), received_us: 0 };
+    let request = RawRequest { xid: 1, op_code, body, rights: Arc::default(), received_us: 0 };
     // These were queued while the value was empty, and a write of the same client follows them.
     let mut answer = |count| {
         for request in vec![request.clone(); count] {

@@ -11,7 +11,7 @@ fn local(xid: i32) -> UnansweredRequest {
         xid,
         op_code: 11,
         body: Bytes::from_static(b"12345"),
-        identities: Arc::new([]),
+        rights: Arc::default(),
         received_us: 0,
     };
     UnansweredRequest::Local { request, reply_length: 7 }

@@ -9,9 +9,14 @@ use proptest::prelude::*;
 use znodefs_wire::{Acl, Permissions, SessionId, Stat, Zxid, path};
 use znodefs_wire::{CreateMode, ErrorCode};
 
+use crate::rights::Rights;
 use crate::testing::steps::{History, Operation, Step, data, identities, list, steps};
-use crate::tree::{DataTree, access};
+use crate::tree::DataTree;
 use crate::txn::{Identity, Txn, TxnBody, TxnChange};
+
+fn check_acl(acl: &[Acl], wanted: Permissions, identities: &[Identity]) -> Result<(), ErrorCode> {
+    Rights::from(identities.to_vec()).has(wanted, acl).then_some(()).ok_or(ErrorCode::NoAuth)
+}
 
 #[derive(Clone, Debug)]
 struct ModelNode {
@@ -79,7 +84,7 @@ impl Model {
             Operation::Delete { path, version } => self.delete(identities, path, version),
             Operation::SetData { path, data: place, version } => {
                 let node = self.nodes.get_mut(path).ok_or(ErrorCode::NoNode)?;
-                access::check(&node.acl, Permissions::WRITE, identities)?;
+                check_acl(&node.acl, Permissions::WRITE, identities)?;
                 crate::tree::check_quota_data(path, data(place).as_deref())?;
                 expect(node.stat.version, version)?;
                 node.stat.version += 1;
@@ -90,7 +95,7 @@ impl Model {
             }
             Operation::SetAcl { path, acl, version } => {
                 let node = self.nodes.get_mut(path).ok_or(ErrorCode::NoNode)?;
-                access::check(&node.acl, Permissions::ADMIN, identities)?;
+                check_acl(&node.acl, Permissions::ADMIN, identities)?;
                 expect(node.stat.aversion, version)?;
                 node.stat.aversion += 1;
                 node.acl = list(acl).into();
@@ -98,7 +103,7 @@ impl Model {
             }
             Operation::Check { path, version } => {
                 let node = self.nodes.get(path).ok_or(ErrorCode::NoNode)?;
-                access::check(&node.acl, Permissions::READ, identities)?;
+                check_acl(&node.acl, Permissions::READ, identities)?;
                 expect(node.stat.version, version)?;
                 Ok(None)
             }
@@ -118,7 +123,7 @@ impl Model {
         let parent_path = path.rsplit_once('/').map(|(parent, _)| parent).unwrap();
         let parent_path = if parent_path.is_empty() { "/" } else { parent_path };
         let parent = self.nodes.get(parent_path).ok_or(ErrorCode::NoNode)?;
-        access::check(&parent.acl, Permissions::CREATE, identities)?;
+        check_acl(&parent.acl, Permissions::CREATE, identities)?;
         let path = if mode.is_sequential() {
             format!("{path}{:010}", parent.counter)
         } else {
@@ -153,7 +158,7 @@ impl Model {
     fn delete(&mut self, identities: &[Identity], path: &str, version: i32) -> Outcome {
         let parent_path = path::parent(path).unwrap();
         let parent = self.nodes.get(parent_path).ok_or(ErrorCode::NoNode)?;
-        access::check(&parent.acl, Permissions::DELETE, identities)?;
+        check_acl(&parent.acl, Permissions::DELETE, identities)?;
         let node = self.nodes.get(path).ok_or(ErrorCode::NoNode)?;
         expect(node.stat.version, version)?;
         if self.children(path) > 0 {

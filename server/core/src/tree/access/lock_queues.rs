@@ -10,10 +10,10 @@ use std::sync::Arc;
 use znodefs_wire::role::rule::{self, LOCKS_PATH};
 use znodefs_wire::{Acl, EventType, Permissions, path};
 
-use super::is_allowed;
-use crate::authentication::is_service;
+use super::is_public;
+use crate::rights::Rights;
 use crate::tree::{DataTree, TreeEvent};
-use crate::txn::{Identity, Txn, TxnBody, TxnChange};
+use crate::txn::{Txn, TxnBody, TxnChange};
 
 /// Returns the ACL of the file whose lock has the queue `path`, or that of its nearest ancestor if
 /// the file is missing. Returns `None` for other paths, and if every host may read the file
@@ -23,34 +23,20 @@ fn acl_of_file<'t>(tree: &'t DataTree, path: &str) -> Option<&'t Arc<[Acl]>> {
     // From the root down, since the name may have far more components than the tree has levels.
     let ancestors = file.match_indices('/').map_while(|(end, _)| tree.node(&file[..end]));
     let acl = tree.node(&file).or_else(|| ancestors.last())?.acl();
-    (rule::is_ruled(acl) || !is_allowed(acl, Permissions::READ, &[])).then_some(acl)
+    (rule::is_ruled(acl) || !is_public(acl)).then_some(acl)
 }
 
 /// Decides which children of [`LOCKS_PATH`] a listing shows.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueFilter<'a> {
-    tree: &'a DataTree,
-    identities: &'a [Identity],
+    pub(crate) tree: &'a DataTree,
+    pub(crate) rights: &'a Rights,
 }
 
-impl<'a> QueueFilter<'a> {
-    /// Returns `None` if the client sees all children of `directory`.
-    pub fn of(
-        tree: &'a DataTree,
-        directory: &str,
-        identities: &'a [Identity],
-    ) -> Option<QueueFilter<'a>> {
-        let is_host = || identities.iter().filter_map(Identity::role).any(|it| !it.is_superuser());
-        (directory == LOCKS_PATH && is_host()).then_some(QueueFilter { tree, identities })
-    }
-
+impl QueueFilter<'_> {
     pub(crate) fn shows(self, name: &[u8]) -> bool {
         let queue = path::join(LOCKS_PATH, &String::from_utf8_lossy(name));
-        let acl = acl_of_file(self.tree, &queue);
-        // Only a rule gives a service anything.
-        acl.map_or(!is_service(self.identities), |acl| {
-            is_allowed(acl, Permissions::READ, self.identities)
-        })
+        self.rights.may_see_queue(acl_of_file(self.tree, &queue))
     }
 }
 
@@ -105,7 +91,6 @@ impl<'a> ChangedQueues<'a> {
         if *queue == event.path && event.event_type != EventType::NodeChildrenChanged {
             return &audience.of_queue;
         }
-        let is_public = |_: &_| is_allowed(event.acl, Permissions::READ, &[]);
-        audience.of_contenders.as_ref().filter(is_public).unwrap_or(event.acl)
+        audience.of_contenders.as_ref().filter(|_| is_public(event.acl)).unwrap_or(event.acl)
     }
 }

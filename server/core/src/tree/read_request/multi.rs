@@ -2,12 +2,10 @@
 
 use bytes::{BufMut, BytesMut};
 use znodefs_wire::jute::{put_boolean, put_buffer};
-use znodefs_wire::{
-    Acl, Encode, ErrorCode, FRAME_LENGTH_MAX_DEFAULT, Permissions, Request, Stat, filter,
-};
+use znodefs_wire::{Acl, Encode, ErrorCode, FRAME_LENGTH_MAX_DEFAULT, Request, Stat, filter};
 
 use super::{ReadError, Reader, SMALL_LENGTH, get_children, get_data, length_max};
-use crate::tree::access::{CheckedLists, is_allowed};
+use crate::tree::access::CheckedLists;
 use crate::tree::description::{self, describe};
 use crate::tree::{DataTree, LISTED_AT_ONCE_MAX, NodeRef, QueueFilter};
 
@@ -77,21 +75,18 @@ impl<'t> Content<'t> {
         checked: &mut CheckedLists,
         read: &Request<'_>,
     ) -> Result<Content<'t>, ErrorCode> {
-        let mut readable = |path: &str| {
-            reader.find(tree, path, |it| {
-                checked.check(it.acl(), Permissions::READ, reader.identities)
-            })
-        };
+        let Reader { rights, session_id, .. } = reader;
+        let mut readable = |path: &str| rights.may_read_cached(tree, session_id, path, checked);
         let content = match *read {
             Request::GetData { path, .. } if let Some(znode) = filter::znode_of(path) => {
-                let is_admin = |acl: &[Acl]| is_allowed(acl, Permissions::ADMIN, reader.identities);
+                let is_admin = |acl: &[Acl]| rights.may_see_hashes(acl);
                 let mut data = BytesMut::new();
                 describe(readable(znode)?, is_admin).encode(&mut data);
                 Some(Content::Description(data))
             }
             Request::GetData { path, .. } => readable(path)?.map(Content::Data),
             Request::GetChildren { path, .. } => {
-                let filter = QueueFilter::of(tree, path, reader.identities);
+                let filter = rights.queue_filter(tree, path);
                 readable(path)?.map(|node| Content::Children(node, filter))
             }
             // The decoder accepts only these two.
@@ -113,7 +108,7 @@ impl<'t> Content<'t> {
     fn put(self, reader: Reader<'_>, out: &mut BytesMut) -> Result<(), ReadError> {
         match self {
             Content::Data(node) => get_data(node, reader, out),
-            Content::Children(node, filter) => get_children(node, filter, reader, out).map(|_| ()),
+            Content::Children(node, filter) => get_children(node, filter, reader, out),
             Content::Description(data) => {
                 reader.check_reply_length(data.len())?;
                 put_buffer(out, Some(&data));

@@ -1,11 +1,11 @@
 //! Events raised by changes and their delivery to watching connections.
 
+use znodefs_wire::Acl;
 use znodefs_wire::CreateMode::*;
 use znodefs_wire::EventType::{
     self, NodeChildrenChanged, NodeCreated, NodeDataChanged, NodeDeleted,
 };
 use znodefs_wire::Request;
-use znodefs_wire::{Acl, Permissions};
 
 use crate::testing::*;
 use crate::tree::{WatchKind, WatchManager, WatcherId, access};
@@ -16,7 +16,7 @@ fn deliver(replica: &mut TestReplica, watches: &mut WatchManager) -> Vec<(Watche
     let mut delivered = Vec::new();
     while let Some(txn) = replica.pending.pop_front() {
         replica.tree.apply(&txn, &mut |event| {
-            let readable = access::is_allowed(event.acl, Permissions::READ, &[]);
+            let readable = access::is_public(event.acl);
             watches.trigger(event.event_type, event.path, &mut |watcher| {
                 if readable {
                     delivered.push((watcher, (event.event_type, event.path.to_string())));
@@ -144,7 +144,7 @@ fn only_exists_sets_a_watch_on_a_missing_znode() {
     let mut watches = WatchManager::new(1);
     let reader = crate::tree::read_request::Reader {
         session_id: SESSION,
-        identities: &[],
+        rights: &crate::rights::Rights::default(),
         room: usize::MAX,
     };
     let requests = [

@@ -113,7 +113,8 @@ fn who_am_i_shows_users_without_password_hashes() {
 fn a_failed_read_does_not_change_the_buffer() {
     let replica = TestReplica::new();
     let mut out = BytesMut::from(&b"before"[..]);
-    let reader = Reader { session_id: SESSION, identities: &[], room: usize::MAX };
+    let reader =
+        Reader { session_id: SESSION, rights: &crate::rights::Rights::default(), room: usize::MAX };
     let request = Request::GetData { path: "/none", watch: true };
     let outcome = answer(&Default::default(), &replica.tree, reader, &request, &mut out);
     assert_eq!((outcome.error, outcome.watch), (Some(ErrorCode::NoNode), None));

@@ -3,13 +3,13 @@
 //! Such a watch stays registered whatever happens to the znode. Otherwise `checkWatches` would
 //! reveal when the znode has changed, and the client would wait for a watch that no longer exists.
 
-use znodefs_wire::{Permissions, SessionId, WatchSets};
+use znodefs_wire::{SessionId, WatchSets};
 
 use super::slab::NONE;
 use super::{WatchKind, WatchManager, WatcherId};
+use crate::rights::Rights;
+use crate::tree::DataTree;
 use crate::tree::access::CheckedLists;
-use crate::tree::{DataTree, Service};
-use crate::txn::Identity;
 
 /// The one-time watches that an event must not use up.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ impl WatchManager {
         tree: &DataTree,
         watcher: WatcherId,
         session_id: SessionId,
-        identities: &[Identity],
+        rights: &Rights,
         sets: &WatchSets<'s>,
     ) -> WatchSets<'s> {
         let mut checked = CheckedLists::default();
@@ -34,11 +34,8 @@ impl WatchManager {
             (&mut others.exists, WatchKind::Data),
             (&mut others.children, WatchKind::Children),
         ] {
-            let is_hidden = |path: &mut &str| match Service::of(identities, session_id) {
-                Some(service) => !service.sees_in(tree, path),
-                None => tree.node(path).is_some_and(|node| {
-                    checked.check(node.acl(), Permissions::READ, identities).is_err()
-                }),
+            let is_hidden = |path: &mut &str| {
+                rights.may_read_cached(tree, session_id, path, &mut checked).is_err()
             };
             paths.extract_if(.., is_hidden).for_each(|path| self.add(path, watcher, kind));
         }

@@ -12,18 +12,17 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use znodefs_wire::filter::{ACL_CHANGED, Description, EventDetail, HIDDEN_CHILD, MARKER_PREFIX};
 use znodefs_wire::watch::{put_notification, put_watcher_event};
-use znodefs_wire::{
-    Acl, Encode, EventType, KeeperState, Permissions, ReplyHeader, Zxid, path, put_frame, xid,
-};
+use znodefs_wire::{Acl, Encode, EventType, KeeperState, ReplyHeader, Zxid, path, put_frame, xid};
 
 use super::filter::{EVERYTHING, Filter, Unfiltered};
 use super::interests::Key;
 use super::renames::is_rename;
 use super::{WatchManager, WatcherId};
-use crate::tree::access::{CheckedReaders, is_allowed};
+use crate::rights::Rights;
+use crate::tree::access::CheckedReaders;
 use crate::tree::description::describe;
 use crate::tree::{DataTree, NodeRef, OwnerKind, TreeEvent};
-use crate::txn::{Identity, Txn, TxnBody, TxnChange};
+use crate::txn::{Txn, TxnBody, TxnChange};
 
 /// An event of the transaction that is being applied.
 #[derive(Debug)]
@@ -140,16 +139,16 @@ impl Notices<'_> {
     pub fn send(
         self,
         readers: &mut CheckedReaders,
-        identities: &Arc<[Identity]>,
+        rights: &Arc<Rights>,
         mut send: impl FnMut(&[u8]) -> bool,
     ) {
         for EncodedEvent { event, frame, admin_frame, substitute } in self.notices {
-            let is_admin = |_: &&Bytes| is_allowed(&event.acl, Permissions::ADMIN, identities);
-            if !readers.may_hear(&event.path, &event.acl, identities) {
+            let is_admin = |_: &&Bytes| rights.may_see_hashes(&event.acl);
+            if !readers.may_hear(&event.path, &event.acl, rights) {
                 self.has_hidden.set(true);
                 if let Some(substitute) = substitute.as_ref().filter(|_| self.reports_attributes)
                     && path::is_within(substitute.path, self.root)
-                    && readers.may_read(substitute.acl, identities)
+                    && readers.may_read(substitute.acl, rights)
                     && !send(&substitute.frame(event.zxid))
                 {
                     return;
