@@ -175,8 +175,11 @@ pub struct ServerConfig {
     pub hold_clients_ms: u64,
     /// Whether the admin server serves backups (`admin.snapshot.enabled`).
     pub admin_backups: bool,
-    /// Whether other clients are refused the history (`history.superusersOnly`).
-    pub history_for_superusers_only: bool,
+    /// Whether other clients are refused the history (`history.superusersOnly`). If it is not set,
+    /// they are refused only that of the znodes which every client could write.
+    pub history_for_superusers_only: Option<bool>,
+    /// Whether the settings come from a `zoo.cfg`, so that a message can suggest a key.
+    pub has_file: bool,
 }
 
 /// When to remove old snapshots and logs.
@@ -276,6 +279,7 @@ impl ServerConfig {
             session_timeout_max: tick * 20,
             tick,
             extended_types: true,
+            has_file: false,
             ..ServerConfig::zookeeper_defaults()
         }
     }
@@ -334,7 +338,8 @@ impl ServerConfig {
             extended_types: false,
             enforce_quota: false,
             reconfig_enabled: false,
-            history_for_superusers_only: false,
+            history_for_superusers_only: None,
+            has_file: true,
             zookeeper_passwords: false,
             local_sessions: false,
             local_session_upgrades: false,

@@ -19,8 +19,12 @@ use answer::{Answer, Interruption};
 use replicas::Replicas;
 
 /// What every client but a superuser is told, whether or not anything is hidden from it.
-pub const NOTICE: &str = "the list may be incomplete: it has only znodes that you could write then \
+const NOTICE: &str = "the list may be incomplete: it has only znodes that you could write then \
                           and can write now";
+
+/// Replaces the [`NOTICE`] if the list has left out such a change.
+const NOTICE_OF_OPEN_ZNODES: &str = "the list is incomplete: it leaves out the znodes that every \
+    client could write (see history.superusersOnly), and those that you cannot write";
 
 /// How often in a row a replica may drop a query that gets no further.
 const INTERRUPTIONS_MAX: usize = 3;
@@ -30,8 +34,8 @@ pub struct History<'a> {
     replicas: Replicas<'a>,
     /// The logins of the sessions in the last part of a list, by their replicas.
     logins: HashMap<(u8, SessionId), Vec<Login>>,
-    /// Whether the [`NOTICE`] applies.
-    pub is_restricted: bool,
+    /// Says what a list may lack.
+    pub notice: Option<&'static str>,
 }
 
 /// An entry of the list of changes. Paths are the user's, below the chroot.
@@ -124,7 +128,7 @@ impl Misses {
 impl<'a> History<'a> {
     pub fn new(connector: &Connector<'a>) -> History<'a> {
         let replicas = Replicas::new(connector);
-        History { connector: *connector, replicas, logins: HashMap::new(), is_restricted: false }
+        History { connector: *connector, replicas, logins: HashMap::new(), notice: None }
     }
 
     /// Visits up to `limit` changes at and below `path` that are later than `since`, newest first.
@@ -185,6 +189,7 @@ impl<'a> History<'a> {
     ) -> Result<Result<End, Interruption>, Failure> {
         let mut answer = Answer::new(client, &Query::Changes(cursor.selection.clone()));
         cursor.received = 0;
+        let mut is_restricted = false;
         loop {
             let records = match answer.next_records().await {
                 Ok(records) => records,
@@ -193,7 +198,13 @@ impl<'a> History<'a> {
             let (mut changes, mut end) = (Vec::new(), None);
             for record in records {
                 match record {
-                    Record::Restricted => self.is_restricted = true,
+                    Record::Restricted if is_restricted => {
+                        self.notice = Some(NOTICE_OF_OPEN_ZNODES)
+                    }
+                    Record::Restricted => {
+                        is_restricted = true;
+                        self.notice.get_or_insert(NOTICE);
+                    }
                     Record::Change(mut change) if cursor.advance(change.point.zxid) => {
                         change.path = self.connector.path_in_chroot(&change.path).into();
                         changes.push(*change);

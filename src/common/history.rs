@@ -79,7 +79,8 @@ pub struct Ticket {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Record {
-    /// Comes first unless the client is a superuser, whether or not anything is hidden.
+    /// Comes first unless the client is a superuser, whether or not anything is hidden. Comes
+    /// again if a list leaves out znodes because every client could write them.
     Restricted,
     Change(Box<Change>),
     Znode(PastZnode),

@@ -16,6 +16,7 @@ use znodefs_tests::{Server, Spread, WireClient, Znoded, binary};
 use crate::failover::etcd::EtcdCluster;
 use znodefs_tests::replicas::Replicas;
 
+const OPEN_HISTORY: &str = "history.superusersOnly=false\n";
 const ROUNDS: usize = 3;
 /// Together they make a tree of 10 MB.
 const ZNODES: usize = 10_000;
@@ -32,7 +33,7 @@ pub async fn run() -> Result<()> {
     if sizes_mb.is_empty() {
         sizes_mb = vec![100, 1000];
     }
-    let mut server = Znoded::configured("", "");
+    let mut server = Znoded::configured(OPEN_HISTORY, "");
     let (address, pid) = (server.address(), server.process().pid());
     let client = Client::connect(&address.parse()?, ClientOptions::default()).await?;
     for path in
@@ -163,7 +164,7 @@ fn compare_writes(address: &str) -> Result<()> {
 
 /// Compares both on a short history, since etcd has an index and its size does not matter there.
 fn compare_with_etcd() -> Result<()> {
-    let (cluster, server) = (EtcdCluster::start(), Znoded::configured("", ""));
+    let (cluster, server) = (EtcdCluster::start(), Znoded::configured(OPEN_HISTORY, ""));
     let etcdctl = |arguments: &str| {
         let mut command = Command::new("etcdctl");
         command.args(["--endpoints", &cluster.connect_string()]).args(arguments.split(' '));

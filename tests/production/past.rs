@@ -1,5 +1,6 @@
 //! `znode history`, `--at` and `znode undo`, with the keys of hosts and services.
 
+mod open;
 mod queries;
 mod random;
 mod replicas;
@@ -8,9 +9,22 @@ mod undo;
 use serde_json::Value;
 use znodefs::Zxid;
 use znodefs::wire::Request;
-use znodefs_tests::{Ran, WireClient};
+use znodefs_tests::{Ran, Shell, WireClient, binary};
 
 const MANY_SNAPSHOTS: &str = "snapCount=20\npreAllocSize=64\n";
+
+/// The setting that makes `super:test` the superuser of a tree without roles.
+const SUPERUSER: &str =
+    "DigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=\n";
+
+/// Runs a script whose `znode` logs in with the password `test`, or not at all as `anonymous`.
+fn as_user(servers: &str, user: &str, script: &str) -> Ran {
+    let login =
+        if user == "anonymous" { String::new() } else { format!("--auth digest:{user}:test") };
+    let znode =
+        format!("znode() {{ '{}' -s {servers} {login} \"$@\"; }}", binary("znode").display());
+    Shell::new("/".as_ref()).sh(&format!("set -e; {znode}; {script}"))
+}
 
 /// Returns a zxid whose tree has all writes so far.
 fn now(admin: &mut WireClient) -> Zxid {

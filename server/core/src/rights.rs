@@ -318,6 +318,12 @@ impl Rights {
             && self.has(Permissions::READ, acl)
     }
 
+    /// Returns whether the ACL that a znode had at a change names the client as a writer. Without
+    /// roles, `world:anyone` is the default and says nothing about who may see a deleted value.
+    pub fn is_named_writer(&self, acl: &[Acl]) -> bool {
+        self.role.is_some() || access::grants_by_name(acl, Permissions::WRITE, &self.identities)
+    }
+
     /// Returns a past ACL without the password hashes of others.
     pub fn shown_past_acl(&self, acl: &[Acl]) -> Vec<Acl> {
         let is_own = |entry: &Acl| self.identities.iter().any(|own| own.id == entry.id);

@@ -245,7 +245,8 @@ impl Pass<'_> {
             // Both sides are checked, as far as the znode exists.
             let viewer = self.listing.viewer;
             let has_access = |tree: &DataTree| {
-                viewer.is_none_or(|it| tree.node(znode).is_none() || it.has_access(tree, znode))
+                let both = viewer.zip(tree.node(znode));
+                both.is_none_or(|(it, node)| it.has_access(tree, znode) && it.is_named(node.acl()))
             };
             is_shown = is_shown && has_access(tree);
             tree.apply(&Txn { body: TxnBody::Change(change.clone()), ..*txn }, &mut |_| {});

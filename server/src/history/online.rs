@@ -2,6 +2,7 @@
 //! a thread with a low priority, which shares nothing with those that serve requests except single
 //! lookups in the tree.
 
+use std::cell::Cell;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -125,7 +126,8 @@ impl Run {
 
     fn admit(&self, query: &Query) -> Result<Slot, Refusal> {
         let SharedState { config, clients, database, .. } = &*self.shared;
-        if !self.sees_everything() && (config.history_for_superusers_only || clients.is_none()) {
+        let is_closed = config.history_for_superusers_only == Some(true) || clients.is_none();
+        if is_closed && !self.sees_everything() {
             return Err(Refusal::SuperusersOnly);
         }
         if let Query::Changes(Selection { top, .. }) | Query::State { top, .. } = query {
@@ -162,8 +164,29 @@ impl Run {
     }
 
     fn viewer<'a>(&'a self, top: &'a str) -> Option<Viewer<'a>> {
-        let (rights, database) = (&*self.asker.rights, &self.shared.database);
-        (!self.sees_everything()).then_some(Viewer { rights, top, database })
+        let SharedState { config, database, .. } = &*self.shared;
+        (!self.sees_everything()).then(|| Viewer {
+            rights: &self.asker.rights,
+            top,
+            database,
+            // The clients of an owner-only port can read the replica's files anyway.
+            sees_open_znodes: config.only_user.is_some()
+                || config.history_for_superusers_only == Some(false),
+            has_met_open_znode: Cell::new(false),
+        })
+    }
+
+    /// Refuses the past of open znodes. It is no [`Refusal`], since another replica may have other
+    /// settings.
+    fn refuse_open_znodes(&self) -> End {
+        let remedy = if self.shared.config.has_file {
+            "to show it to all clients, set history.superusersOnly=false in zoo.cfg"
+        } else {
+            "run 'znoded history' or 'znoded backup --to' on the replica's directory"
+        };
+        End::Failed(format!(
+            "only superusers see the past of a znode that every client could write ({remedy})"
+        ))
     }
 
     /// Returns the time from which the client sees changes, and whether that is because of its key.
@@ -211,7 +234,13 @@ impl Run {
         let listing =
             Listing { selection, viewer: viewer.as_ref(), floor, kept_length_max: KEPT_LENGTH_MAX };
         let key = self.shared.password_key.lock().clone();
+        let has_met_open_znode = || viewer.as_ref().is_some_and(|it| it.has_met_open_znode.get());
+        let mut has_listed = selection.through != Zxid(i64::MAX);
         let stop = listing.run(&timeline.spans[position], |changes| {
+            has_listed = true;
+            if has_met_open_znode() {
+                self.pipe.send(&Record::Restricted)?;
+            }
             for mut change in changes {
                 let sender = &mut change.sender;
                 if let Some(key) = &key {
@@ -223,6 +252,13 @@ impl Run {
             Ok(self.pipe.flush()?)
         })?;
 
+        if has_met_open_znode() {
+            let is_last_span = stop.is_some() || position + 1 == timeline.spans.len();
+            if !has_listed && is_last_span {
+                return Ok(self.refuse_open_znodes());
+            }
+            self.pipe.send(&Record::Restricted)?;
+        }
         Ok(match (stop, self.floor_ms()) {
             // Another replica may have been upgraded earlier.
             (Some(Stop::Floor(zxid)), Some((time_ms, false))) => {
@@ -263,6 +299,7 @@ impl Run {
         match viewer.as_ref().map_or(Ok(Access::Granted), |it| state.access(span, zxid, it))? {
             Access::Granted => {}
             Access::Hidden => return Ok(End::Refused(Refusal::Hidden)),
+            Access::Open => return Ok(self.refuse_open_znodes()),
             Access::Unknown => return Ok(End::Edge(timeline.edge_before(position - 1)?)),
         }
         state

@@ -29,6 +29,8 @@ pub(super) struct State {
 pub(super) enum Access {
     Granted,
     Hidden,
+    /// Every client could write one of the znodes.
+    Open,
     /// A gap in the log hides what has become of a znode.
     Unknown,
 }
@@ -94,9 +96,21 @@ impl State {
         }
         let verdicts = visibility.finish(span, zxid, &HashMap::new())?;
         Ok(match lives.into_iter().all(|life| verdicts.shows(life, zxid)) {
-            true => Access::Granted,
+            true if self.is_named(viewer) => Access::Granted,
+            true => Access::Open,
             false if verdicts.is_cut_off => Access::Unknown,
             false => Access::Hidden,
+        })
+    }
+
+    /// Returns whether the ACLs name the client. An undo also needs the deleted ancestors of the
+    /// top, which may be open as long as they have no value.
+    fn is_named(&self, viewer: &Viewer<'_>) -> bool {
+        self.paths.iter().all(|znode| {
+            self.tree.node(znode).is_none_or(|node| {
+                !path::is_within(znode, viewer.top) && node.data().is_none_or(<[u8]>::is_empty)
+                    || viewer.is_named(node.acl())
+            })
         })
     }
 

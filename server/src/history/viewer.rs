@@ -1,10 +1,12 @@
 //! Applies [`Rights::may_see_past`] to the earlier and the present tree. A client other than a
 //! superuser sees the history of a znode only if both allow it.
 
+use std::cell::Cell;
+
 use znodefs_common::history::is_bookkeeping;
 use znodefs_core::rights::Rights;
 use znodefs_core::tree::DataTree;
-use znodefs_wire::{Permissions, Zxid, path};
+use znodefs_wire::{Acl, Permissions, Zxid, path};
 
 use crate::shared::database::Database;
 
@@ -14,6 +16,10 @@ pub(crate) struct Viewer<'a> {
     pub top: &'a str,
     /// Has the present tree.
     pub database: &'a Database,
+    /// Whether `world:anyone` is enough to see the past of a znode.
+    pub sees_open_znodes: bool,
+    /// Set once [`Viewer::is_named`] has returned false.
+    pub has_met_open_znode: Cell<bool>,
 }
 
 impl Viewer<'_> {
@@ -31,6 +37,14 @@ impl Viewer<'_> {
             nearest = Some(node);
         }
         !is_bookkeeping(znode) && nearest.is_some_and(|node| self.rights.may_see_past(node.acl()))
+    }
+
+    /// Returns whether it may see what a znode held under this ACL, given that it
+    /// [has access](Self::has_access).
+    pub(super) fn is_named(&self, acl: &[Acl]) -> bool {
+        let is_named = self.sees_open_znodes || self.rights.is_named_writer(acl);
+        self.has_met_open_znode.update(|has_met| has_met || !is_named);
+        is_named
     }
 
     pub(super) fn has_access_now(&self, znode: &str) -> bool {

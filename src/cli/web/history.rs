@@ -7,7 +7,7 @@ use znodefs_common::history::{Action, Change, Login, is_bookkeeping};
 use super::problem::Problem;
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;
-use crate::cli::history::{Entry, History, NOTICE, gap};
+use crate::cli::history::{Entry, History, gap};
 
 /// The greatest number of changes in a list.
 const CHANGES_MAX: usize = 500;
@@ -46,7 +46,7 @@ pub async fn list(connector: &Connector<'_>, path: &str, limit: usize) -> Result
     Ok(json!({
         "entries": rows,
         "hasMore": count > limit,
-        "notice": history.is_restricted.then_some(NOTICE),
+        "notice": history.notice,
     }))
 }
 

@@ -120,7 +120,7 @@ fn a_locked_file_shows_its_holders_and_their_limit() {
 
 #[test]
 fn the_history_is_listed_and_restored() {
-    let server = Znoded::start();
+    let server = Znoded::owner_only();
     let servers = server.address();
     let consoles = [Console::start(&servers, &[]), Console::start(&servers, &["--view-only"])];
     let scenarios = ["versions", "deletions", "long_history", "harmful_version", "viewed_history"];

@@ -172,7 +172,7 @@ fn answer(console: &Console, call: Value) -> Value {
 
 #[test]
 fn a_restoration_below_a_chroot_makes_only_the_changes_of_its_preview() {
-    let mut server = Znoded::start();
+    let mut server = Znoded::owner_only();
     let mut client = WireClient::connect(&server.address());
     client.create("/team", None);
     client.create("/team/d", None);

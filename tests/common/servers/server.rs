@@ -65,6 +65,11 @@ impl Znoded {
         Znoded::start_in(directory, port)
     }
 
+    /// Starts a replica that shows its clients the past of open znodes, as the quick start does.
+    pub fn owner_only() -> Znoded {
+        Znoded::configured("clientPortOwnerOnly=true\nextendedTypesEnabled=true\n", "")
+    }
+
     fn start_in(directory: Directory, port: u16) -> Znoded {
         let process = spawn_znoded(&mut Znoded::command(&directory, port), &directory);
         let mut znoded = Znoded { process, port, directory };

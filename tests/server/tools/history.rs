@@ -182,7 +182,7 @@ fn the_history_says_who_changed_what() {
 
 #[test]
 fn more_changes_than_memory_holds_are_listed_in_order() {
-    let server = Znoded::start();
+    let server = Znoded::owner_only();
     let mut client = WireClient::connect(&server.address());
     client.create("/t", None);
     let value = |number: usize| format!("{number:02}{}", "x".repeat(500_000));

@@ -22,7 +22,7 @@ fn varies(word: &str) -> bool {
 
 #[test]
 fn the_page_leads_from_the_mistake_to_the_restored_tree() {
-    let server = Znoded::configured("", "");
+    let server = Znoded::owner_only();
     let mount = Mount::of(&server.address(), &[]);
     let programs = binary("znoded").parent().expect("a directory").display().to_string();
     let shell = Shell::new(mount.parent().expect("a directory"))

@@ -379,8 +379,8 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
     ),
     boolean(
         "history.superusersOnly",
-        |d, on| d.config.history_for_superusers_only = on,
-        "Whether only superusers may use znode history, znode undo and --at. Default: false",
+        |d, on| d.config.history_for_superusers_only = Some(on),
+        "Whether only superusers may use znode history, znode undo and --at. Default: only for znodes that every client could write, on a port that has no roles and is not owner-only",
     ),
     // Access control.
     text(

@@ -10,7 +10,7 @@ use znodefs_common::timestamp::format_time;
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;
 use crate::cli::failure::{Failure, print_message};
-use crate::cli::history::{Entry, History, NOTICE, gap};
+use crate::cli::history::{Entry, History, gap};
 use crate::cli::output::{format_json, reader_closed};
 
 /// List who has changed what, newest first
@@ -19,7 +19,7 @@ use crate::cli::output::{format_json, reader_closed};
 /// UTC, the zxid, the change, and the key or address of the client. A mount also reports its host
 /// and local user. The servers cannot verify these, so they are marked as reported. Unless you are
 /// a superuser, you see only the znodes that you were allowed to write at the time, and are still
-/// allowed to write.
+/// allowed to write. In an ensemble without roles, an ACL entry for world:anyone is not enough.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -76,8 +76,8 @@ impl HistoryCommand {
             }
             print_message(&format!("{}: no changes", self.path));
         }
-        if history.is_restricted {
-            print_message(NOTICE);
+        if let Some(notice) = history.notice {
+            print_message(notice);
         }
         Ok(())
     }
