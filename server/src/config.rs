@@ -175,6 +175,8 @@ pub struct ServerConfig {
     pub hold_clients_ms: u64,
     /// Whether the admin server serves backups (`admin.snapshot.enabled`).
     pub admin_backups: bool,
+    /// How far back purged files are kept, and clients see the history (`history.retainHours`).
+    pub history_time: Duration,
     /// Whether other clients are refused the history (`history.superusersOnly`). If it is not set,
     /// they are refused only that of the znodes which every client could write.
     pub history_for_superusers_only: Option<bool>,
@@ -189,19 +191,13 @@ pub struct PurgePolicy {
     pub snapshots_kept: usize,
     /// Time between purges; zero purges after every snapshot (`autopurge.purgeInterval`).
     pub interval: Duration,
-    /// How far back purged files are kept as history (`history.retainHours`).
-    pub history_time: Duration,
-    /// The maximum size of that history in bytes (`history.sizeLimitInMb`).
+    /// The maximum size of the purged files that are kept as history, in bytes (`history.sizeLimitInMb`).
     pub history_bytes_max: u64,
 }
 
 impl PurgePolicy {
-    const DEFAULT: PurgePolicy = PurgePolicy {
-        snapshots_kept: 3,
-        interval: Duration::ZERO,
-        history_time: Duration::from_secs(24 * 3600),
-        history_bytes_max: 10 << 30,
-    };
+    const DEFAULT: PurgePolicy =
+        PurgePolicy { snapshots_kept: 3, interval: Duration::ZERO, history_bytes_max: 10 << 30 };
 }
 
 /// The enabled four-letter words. `srvr` is always enabled because `zkServer.sh status` needs it.
@@ -338,6 +334,7 @@ impl ServerConfig {
             extended_types: false,
             enforce_quota: false,
             reconfig_enabled: false,
+            history_time: Duration::from_hours(24),
             history_for_superusers_only: None,
             has_file: true,
             zookeeper_passwords: false,

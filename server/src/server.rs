@@ -261,7 +261,7 @@ impl Drop for Server {
 /// Starts to record who writes, and finds out how much of the history clients may see.
 fn open_history(shared: &mut SharedState) -> std::io::Result<()> {
     let location = Location::of(&shared.config);
-    if shared.config.purge.is_none_or(|policy| !policy.history_time.is_zero()) {
+    if shared.config.purge.is_none() || !shared.config.history_time.is_zero() {
         shared.clients = Some(ClientLog::start(location.read_only())?);
     }
     shared.history_since_ms = visible_since_ms(&location.data_path(), shared.history_since_ms);

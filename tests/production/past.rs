@@ -1,5 +1,6 @@
 //! `znode history`, `--at` and `znode undo`, with the keys of hosts and services.
 
+mod clock;
 mod open;
 mod queries;
 mod random;

@@ -191,8 +191,13 @@ impl Run {
 
     /// Returns the time from which the client sees changes, and whether that is because of its key.
     fn floor_ms(&self) -> Option<(i64, bool)> {
+        let SharedState { config, clock, history_since_ms, .. } = &*self.shared;
         let of_key = self.asker.issued_ms.map(|issued_ms| (issued_ms, true));
-        of_key.max(Some((self.shared.history_since_ms, false))).filter(|_| !self.sees_everything())
+        // A quiet replica keeps its log for much longer.
+        let retained_ms = clock.wall_ms() - config.history_time.as_millis() as i64;
+        let retained = config.only_user.is_none().then_some((retained_ms, false));
+        let floor = of_key.max(retained).max(Some((*history_since_ms, false)));
+        floor.filter(|_| !self.sees_everything())
     }
 
     fn pulse(&self) -> impl Fn() -> Result<(), ToolError> + use<> {
@@ -230,7 +235,8 @@ impl Run {
             Found::Missing(edge) => return Ok(End::Edge(edge)),
         };
         let viewer = self.viewer(&selection.top);
-        let floor = self.floor_ms().map(|(floor_ms, _)| Moment::Time(floor_ms - 1));
+        let floor_ms = self.floor_ms();
+        let floor = floor_ms.map(|(floor_ms, _)| Moment::Time(floor_ms - 1));
         let listing =
             Listing { selection, viewer: viewer.as_ref(), floor, kept_length_max: KEPT_LENGTH_MAX };
         let key = self.shared.password_key.lock().clone();
@@ -259,8 +265,8 @@ impl Run {
             }
             self.pipe.send(&Record::Restricted)?;
         }
-        Ok(match (stop, self.floor_ms()) {
-            // Another replica may have been upgraded earlier.
+        Ok(match (stop, floor_ms) {
+            // Another replica may have been upgraded earlier, or retain more.
             (Some(Stop::Floor(zxid)), Some((time_ms, false))) => {
                 End::Edge(Edge { begins: Point { zxid, time_ms }, earlier: None })
             }

@@ -234,8 +234,8 @@ pub(crate) fn trim_history(
 ) {
     let Some(policy) = config.purge else { return };
     let retention = Retention {
-        time: policy.history_time,
-        bytes_max: if policy.history_time.is_zero() { 0 } else { policy.history_bytes_max },
+        time: config.history_time,
+        bytes_max: if config.history_time.is_zero() { 0 } else { policy.history_bytes_max },
         segment_length: config.log_preallocation,
         is_full,
     };

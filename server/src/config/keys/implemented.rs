@@ -368,8 +368,8 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
     number(
         "history.retainHours",
         (0, i32::MAX as i64),
-        |d, hours| d.purge.history_time = Duration::from_secs(hours as u64 * 3600),
-        "Hours for which purged snapshots and logs are kept as history; 0 for none. Default: 24",
+        |d, hours| d.config.history_time = Duration::from_secs(hours as u64 * 3600),
+        "Hours for which purged snapshots and logs are kept as history; 0 for none. Only superusers see further back. Default: 24",
     ),
     number(
         "history.sizeLimitInMb",
