@@ -56,7 +56,7 @@ install_needs() {
     need '^mounting::(fstab|units)::' systemd
     need '^(chaos|ensemble::(public_addresses|faults::(full_links|known_failures|reachability|steadiness))|mounting::embedded|production::(operators::warnings|setup))::' iproute2
     need '^(chaos|ensemble::faults::frozen_disk|mirror::disks|mounting::(seal|units))::' e2fsprogs
-    need '^(host_faults::machine|production::(past::(clock|random)|setup)|upgrade::stored)::' faketime
+    need '^(host_faults::machine|production::(past::(clock|groups|random)|setup)|upgrade::stored)::' faketime
     need '^upgrade::stored::' iproute2 xz-utils
     need '^(distribution::container|ensemble::(roles|tls)|production::(services|setup))::' openssl
     need '^production::(commands|examples::services|fleet|rules)::' curl

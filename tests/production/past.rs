@@ -1,6 +1,7 @@
 //! `znode history`, `--at` and `znode undo`, with the keys of hosts and services.
 
 mod clock;
+mod groups;
 mod open;
 mod queries;
 mod random;
@@ -33,6 +34,13 @@ fn now(admin: &mut WireClient) -> Zxid {
     let _ = admin.delete("/now");
     admin.create("/now", None);
     admin.stat("/now").unwrap().czxid
+}
+
+/// Waits until a new certificate, which counts whole seconds, is later than all changes so far.
+fn wait_for_next_second() {
+    Shell::new("/".as_ref())
+        .sh("t=$(date +%s); while [ $(date +%s) = $t ]; do sleep 0.05; done")
+        .ok();
 }
 
 /// Returns the objects that `znode history --json` has printed.

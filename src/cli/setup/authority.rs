@@ -17,6 +17,7 @@ use openssl::x509::extension::{
 };
 use openssl::x509::{GeneralNameRef, X509, X509Builder, X509Name};
 use serde::{Deserialize, Serialize};
+use znodefs_client::tls::certificate::SHORT_LIVED_MAX;
 use znodefs_client::tls::{
     BACKDATING, groups_of, issuer_of, key_id, revocable, role_of, subject_of,
 };
@@ -93,6 +94,14 @@ impl Identity {
     /// Returns whether this is the key of a service that is meant to end, as for one job.
     pub fn is_temporary(&self) -> bool {
         self.role == Role::Service && self.lifetime() <= SHORT_LIFETIME
+    }
+
+    /// Returns whether clients or `znode ensemble` would treat this key as one that is meant to end
+    /// if it had this validity, although they do not now.
+    pub fn becomes_short_lived(&self, validity: &Range<i64>) -> bool {
+        let new = Identity { validity: validity.clone(), ..self.clone() };
+        let verdicts = |it: &Identity| [it.lifetime() <= SHORT_LIVED_MAX, it.is_temporary()];
+        verdicts(&new) != verdicts(self)
     }
 
     fn claims(&self) -> Claims<'_> {

@@ -83,9 +83,12 @@ pub fn lifetime(certificate: &CertificateDer<'_>) -> Option<Duration> {
     Some(Duration::from_secs(seconds.checked_sub(3600).unwrap_or(seconds)))
 }
 
+/// The longest lifetime of a certificate whose expiry is meant to end access.
+pub const SHORT_LIVED_MAX: Duration = Duration::from_hours(24);
+
 /// Returns whether a certificate was issued for a day or less.
 pub(crate) fn is_short_lived(certificate: &CertificateDer<'_>) -> bool {
-    lifetime(certificate).is_some_and(|lifetime| lifetime <= Duration::from_hours(24))
+    lifetime(certificate).is_some_and(|lifetime| lifetime <= SHORT_LIVED_MAX)
 }
 
 /// Checks that a certificate is for `host`. The error lists the hosts in the certificate.

@@ -33,7 +33,7 @@ const IF_OUTDATED: &str =
 ///
 /// If DIR was restored from an older backup and lacks a member, adding that member gives it a new
 /// key, and it keeps its vote. Adding groups to an existing host does not change the expiry of its
-/// certificate, unless --valid-for is given.
+/// certificate, unless --valid-for is given. The host then sees only the history from that time on.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -177,16 +177,26 @@ impl AddCommand {
                 left.as_str()
             )));
         }
-        let validity = self.lifetime.given().unwrap_or_else(|| identity.validity.clone());
+        // The start of the certificate hides the earlier history of the new groups.
+        let rest = self.lifetime.validity().start..identity.validity.end;
+        let validity = self.lifetime.given().unwrap_or(rest);
         if validity.end < machine::now() {
             return Err(Failure::failed(format!(
                 "the certificate of {name} has expired (add --valid-for to renew it)"
             )));
         }
+        if self.lifetime.given().is_none() && identity.becomes_short_lived(&validity) {
+            return Err(Failure::failed(format!(
+                "the certificate of {name} expires so soon that a new one would count as \
+                 short-lived (add --valid-for to renew it)"
+            )));
+        }
         identity.groups.clone_from(&self.groups);
         *identity = directory.authority.renew(identity, validity)?;
         directory.save()?;
-        say(format!("{name} has new groups. Install its bundle:"))?;
+        say(format!(
+            "{name} has new groups, and will see only the history from now on. Install its bundle:"
+        ))?;
         say_join(directory, name)
     }
 
