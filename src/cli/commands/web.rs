@@ -26,7 +26,7 @@ pub struct WebCommand {
     /// host of --listen are always accepted
     #[arg(long, value_name = "NAME", value_parser = parse_host)]
     allow_host: Vec<String>,
-    /// Reject all changes
+    /// Reject all changes, and list the history without its values
     #[arg(long)]
     view_only: bool,
 }

@@ -138,7 +138,7 @@ impl Console<'_> {
             Call::History { path, limit } => {
                 // It opens sessions of its own, which would wait during an outage.
                 client()?;
-                history::list(connector, &path, limit).await?
+                history::list(connector, &path, limit, !self.is_view_only).await?
             }
             Call::Preview(version) => restore::preview(&client()?, connector, &version).await?,
             Call::Restore(old) => restore::restore(&client()?, connector, &old).await?.into(),

@@ -20,7 +20,12 @@ pub fn valid_path(path: &str) -> Result<String, Problem> {
 }
 
 /// Returns up to `limit` changes, newest first, with notes on the parts that no replica has.
-pub async fn list(connector: &Connector<'_>, path: &str, limit: usize) -> Result<Value, Problem> {
+pub async fn list(
+    connector: &Connector<'_>,
+    path: &str,
+    limit: usize,
+    has_values: bool,
+) -> Result<Value, Problem> {
     let (path, limit) = (valid_path(path)?, limit.min(CHANGES_MAX));
     let mut history = History::new(connector);
     let (mut rows, mut count) = (Vec::new(), 0);
@@ -42,7 +47,7 @@ pub async fn list(connector: &Connector<'_>, path: &str, limit: usize) -> Result
         Ok(())
     };
     // One further change shows that there are more.
-    history.changes(&path, None, true, limit + 1, visit).await?;
+    history.changes(&path, None, has_values, limit + 1, visit).await?;
     Ok(json!({
         "entries": rows,
         "hasMore": count > limit,

@@ -162,6 +162,21 @@ fn view_only_rejects_every_change() {
     assert_eq!((stat.version, stat.num_children), (0, 0));
 }
 
+#[test]
+fn view_only_lists_changes_without_their_values() {
+    for (arguments, differences) in [(&["--view-only"][..], json!([])), (&[], json!(["-old"]))] {
+        let server = Znoded::owner_only();
+        let (console, mut client) = connected(&server, arguments);
+        client.delete("/a").unwrap();
+        let history = answer(&console, json!({"call": "history", "path": "/a", "limit": 1}));
+        let deletion = &history["entries"][0];
+        assert_eq!(
+            (&deletion["action"], &deletion["differences"]),
+            (&json!("delete"), &differences)
+        );
+    }
+}
+
 /// Returns the answer to a call that must succeed.
 #[track_caller]
 fn answer(console: &Console, call: Value) -> Value {

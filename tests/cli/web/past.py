@@ -152,7 +152,8 @@ def viewed_history(context):
     kazoo.set("/viewed", b"new")
     page = other_tab_at(context, "/viewed")
     click(page, "Show history")
-    shows(page, ".history del", "-old")
+    expect(page.locator(".history article")).to_have_count(2)
+    expect(page.locator(".history del, .history ins")).to_have_count(0)
     expect(page.get_by_role("button", name="Restore")).to_have_count(0)
 
 
