@@ -186,10 +186,11 @@ fn imports_and_restores_keep_a_rule_and_bring_a_lost_one_back() {
         }
         assert_eq!(access(&production, "/db/sub"), ["app1", ""]);
     };
-    ci.sh("rm db/key; echo new > db/open; znode import /db ~/text")
+    ci.sh("rm db/key; echo new > db/open; znode import --force /db ~/text")
         .ends_saying(0, &["more readers"]);
     check();
-    let said = admin.sh("znode rm /db/open; znoded restore before --path /db --replace").ok();
+    let said =
+        admin.sh("znode rm /db/open; znoded restore before --path /db --replace --force").ok();
     assert!(said.contains("since they have rules: /db/sub"), "{said}");
     check();
     admin.sh("znode rm -r /db; znoded restore after --path /db").ok();

@@ -143,11 +143,6 @@ impl<'a> Undo<'a> {
 
     /// Finds out whether the servers would accept the changes. Returns the number of transactions.
     pub async fn check(&self, client: &Client) -> Result<usize, Failure> {
-        if let Some(widening) = self.plan.widening().filter(|_| !self.plan.is_forced) {
-            return Err(Failure::failed(format!(
-                "{widening} (add --force if they may read the old values)"
-            )));
-        }
         let checked = Writer::new(client).check(&self.plan).await;
         Ok(checked.map_err(|error| failure(self.plan.archive, error))?.transactions())
     }

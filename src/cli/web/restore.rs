@@ -137,7 +137,7 @@ async fn with_plan<T>(
         let mut undo = Undo::plan(root, &goal, false).await?;
         let mut harms = harms_of(client, connector, &undo.plan).await?;
         // The objection becomes a question to the user.
-        harms.extend(undo.plan.objection().or_else(|| undo.plan.widening()).map(Harm::NewAccess));
+        harms.extend(undo.plan.objection().map(Harm::NewAccess));
         undo.plan.is_forced = true;
         Ok(work(root, &undo, harms).await)
     };

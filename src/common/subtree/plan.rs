@@ -241,7 +241,7 @@ impl<'a> Plan<'a> {
         counters.retain(|path, _| seen.contains_key(*path) || changes.contains_key(*path));
     }
 
-    /// Returns a warning if a rule admits readers that the archive's ACLs exclude.
+    /// Returns a warning if a forced plan's rules admit readers that the archive's ACLs exclude.
     pub fn widening(&self) -> Option<String> {
         self.review.warning()
     }

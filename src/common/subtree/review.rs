@@ -1,14 +1,8 @@
 //! Compares the access that an archive has saved with the rules that its znodes get. No I/O.
 //!
-//! | the saved ACL has | the znode gets | `--force` is needed for |
-//! |---|---|---|
-//! | a rule | the rule of the same path, as it is today | nothing: an administrator has changed it |
-//! | no rule | the rule of one of the archive's directories | nothing: an administrator has set it for this data |
-//! | another rule | the rule of one of the archive's directories | new readers |
-//! | no rule | a rule from above the archive | new readers |
-//! | another rule | a rule from above the archive | new readers or writers |
-//!
-//! A saved rule that would not be restored needs `--force` too.
+//! A znode that its rule would show to more hosts than its saved ACL does needs `--force`. So do
+//! new writers if it leaves its own rule for one from above the archive, and a saved rule that would
+//! not be restored.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +25,8 @@ pub(super) struct Placement<'a> {
 
 #[derive(Default)]
 pub(super) struct AccessReview {
-    /// The gains that need the user's consent.
-    refused: Gains,
+    /// The gains of znodes that move to another rule.
+    moved: Gains,
     /// All new readers.
     readers: Gains,
     /// The saved access rules that would not be restored, by the paths at which they belong.
@@ -58,7 +52,7 @@ impl AccessReview {
             (Some(_), true) | (None, false) => Permissions::READ,
             (Some(_), false) => READ_AND_WRITE,
         };
-        self.refused.add(path, saved, ruled, wanted);
+        self.moved.add(path, saved, ruled, wanted);
     }
 
     /// Records that the rule of an ACL would not hold at and below `path`.
@@ -69,13 +63,13 @@ impl AccessReview {
     }
 
     pub(super) fn objection(&self) -> Option<String> {
-        let gains = (!self.refused.is_empty()).then(|| format!("new access: {}", self.refused));
+        let gains = (!self.moved.is_empty()).then(|| format!("new access: {}", self.moved));
         let lost = self.lost.iter().map(|(path, rule)| {
             let options = option("read", &rule.readers) + &option("write", &rule.writers);
             format!("{path} would lack its rule{options}")
         });
         let reasons: Vec<String> = gains.into_iter().chain(lost).collect();
-        (!reasons.is_empty()).then(|| reasons.join("; "))
+        (!reasons.is_empty()).then(|| reasons.join("; ")).or_else(|| self.warning())
     }
 
     pub(super) fn warning(&self) -> Option<String> {

@@ -65,6 +65,28 @@ fn a_rule_moves_with_its_directory_or_nothing_changes() {
 }
 
 #[test]
+fn a_saved_secret_does_not_return_to_a_wider_rule() {
+    let production = with_secret();
+    let admin = production.host("admin");
+    let script = "set -e; znode access /same --read db --write deploy
+        znode export /app/secrets | znode import /same
+        znode create --acl auth::cdrwa /own; znode create /own/key s3cret; znode export /own > own
+        znode rm /app/secrets/password; znode access /app/secrets --read db,app --write deploy";
+    admin.sh(script).ok();
+    for (command, file) in [
+        ("znode import /app/secrets text", "/app/secrets/password"),
+        ("znoded restore backup --path /app/secrets", "/app/secrets/password"),
+        ("znode import /app/secrets own", "/app/secrets/key"),
+    ] {
+        admin.sh(command).ends_saying(1, &["more readers", "--force", "nothing was changed"]);
+        admin.sh(&format!("znode get --sync {file}")).fails("no such znode");
+        admin.sh(&format!("{command} --force")).ok();
+        assert_eq!(production.host("app1").sh(&format!("znode get --sync {file}")).ok(), "s3cret");
+        admin.sh(&format!("znode rm {file}")).ok();
+    }
+}
+
+#[test]
 fn a_restore_refuses_a_directory_that_was_created_again_without_its_rule() {
     let production = with_secret();
     let [admin, ci] = ["admin", "ci"].map(|host| production.host(host));
