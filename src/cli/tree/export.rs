@@ -7,10 +7,11 @@ use znodefs_client::{Client, Error, Operations};
 use znodefs_common::history::{Lifetime, PastZnode};
 use znodefs_common::subtree::counter::{counter_of, number_in};
 use znodefs_file_view::metadata;
-use znodefs_wire::{Stat, path};
+use znodefs_wire::{Acl, Stat, path};
 
 use super::acl::is_masked;
 use super::if_exists;
+use super::privacy::is_public;
 use super::read::{TreeReader, Znode};
 use super::text;
 use crate::cli::failure::Failure;
@@ -38,6 +39,7 @@ pub async fn export(
     mut write: impl FnMut(&[String]) -> Result<(), Failure>,
 ) -> Result<Omissions, Failure> {
     let mut links = 0;
+    let mut private = HashSet::<String>::new();
     let visit = |znode: Znode, counter| {
         if has_acls && is_masked(&znode.acl) {
             return Err(Failure::failed(format!(
@@ -53,6 +55,14 @@ pub async fn export(
         links += usize::from(!has_acls && metadata::is_link(&znode.acl));
         let acl = has_acls.then_some(&znode.acl[..]);
         let mut lines = text::format_block(path, znode.data.as_deref(), acl);
+        // Without the line, an import would make the znode as private as its directory.
+        let is_in_private = path::parent(&znode.path).is_some_and(|it| private.contains(it));
+        if has_acls && is_in_private && znode.acl == Acl::open() {
+            lines.splice(1..1, text::format_acl(&znode.acl));
+        }
+        if znode.stat.num_children > 0 && !is_public(&znode.acl) {
+            private.insert(znode.path.clone());
+        }
         lines.extend(text::format_counter(counter));
         write(&lines)
     };

@@ -12,8 +12,8 @@ use znodefs_common::subtree::{Archive, Change, Entry, Existing, Plan, WriteError
 use znodefs_file_view::metadata;
 use znodefs_wire::{Acl, path};
 
-use super::is_reserved;
 use super::text::{self, SuspectedTypo, lines::LineError};
+use super::{is_reserved, privacy};
 use crate::cli::failure::Failure;
 
 /// Estimates of the bytes that a znode and an entry of its ACL take, without their text.
@@ -55,6 +55,8 @@ impl Import {
             typos.extend(block.typos.into_iter().map(|(line, typo)| (path.clone(), line, typo)));
             let resets_acl = keeps_acls && block.acl.is_some();
             let acl = match block.acl {
+                // `complete_acls` fills it in.
+                Some(acl) if keeps_acls && acl.is_empty() => acl,
                 Some(acl) if keeps_acls => metadata::for_import(&acl, data.length() == 0),
                 Some(acl) if metadata::is_link(&acl) => metadata::open_link(),
                 _ => Acl::open(),
@@ -83,17 +85,13 @@ impl Import {
 
     /// Returns whether the text leaves the ACL of a znode to the importer.
     pub fn lacks_acls(&self) -> bool {
-        self.archive.entries.values().any(|entry| !entry.resets_acl)
+        self.archive.entries.values().any(privacy::lacks_acl)
     }
 
-    /// Gives those znodes and the missing ancestors this ACL instead of the open one.
-    pub fn set_default_acl(&mut self, default: &[Acl]) {
-        let ancestors = self.archive.ancestors.iter_mut().map(|(_, entry)| entry);
-        let entries = self.archive.entries.values_mut().filter(|entry| !entry.resets_acl);
-        for entry in ancestors.chain(entries) {
-            let link_mark = entry.acl.iter().filter(|acl| metadata::is_entry(acl));
-            entry.acl = default.iter().chain(link_mark).cloned().collect();
-        }
+    /// Makes those znodes and the missing ancestors as private as their directories.
+    pub async fn complete_acls(&mut self, client: &Client) -> Result<(), Failure> {
+        let completed = privacy::complete_acls(client, &mut self.archive).await;
+        completed.map_err(|error| Failure::operation(&self.archive.top, error, |_| None))
     }
 
     /// Finds the changes that make the tree equal to the text. With `prune`, they delete what the

@@ -1,15 +1,18 @@
 //! Chooses the ACL of a new znode if the user does not give one. ACLs are not inherited, so the
 //! open one would make a secret in a private directory readable for everyone.
 
+use std::collections::{BTreeSet, HashMap};
+
 use znodefs_client::{Client, Error, Operations};
 use znodefs_common::own_access::grants;
-use znodefs_common::subtree::has_role;
+use znodefs_common::subtree::{Archive, Entry, has_role};
+use znodefs_file_view::metadata;
 use znodefs_file_view::permission::is_masked;
 use znodefs_wire::response::ClientInfo;
 use znodefs_wire::role::{self, rule};
 use znodefs_wire::{Acl, ErrorCode, Permissions, path};
 
-use super::ancestry;
+use super::{ancestry, pipeline};
 
 /// Returns the ACL for the znode `path` and its missing ancestors: the open one, unless the nearest
 /// existing ancestor is private. It then admits the identities of that ancestor and of the client,
@@ -33,6 +36,77 @@ pub async fn default_acl(client: &Client, path: &str) -> Result<Vec<Acl>, Error>
         }
     }
     Ok(Acl::open())
+}
+
+/// Returns whether a text leaves the ACL of an entry to the importer.
+pub fn lacks_acl(entry: &Entry<'_>) -> bool {
+    !entry.resets_acl || entry.acl.is_empty()
+}
+
+/// Gives each entry without an ACL, and each ancestor, the ACL that [`default_acl`] would return
+/// once its directory is imported. In a private directory, such an entry keeps the ACL that it has.
+pub async fn complete_acls(client: &Client, archive: &mut Archive<'_>) -> Result<(), Error> {
+    if has_role(client.tls()) {
+        for entry in archive.entries.values_mut().filter(|entry| entry.acl.is_empty()) {
+            entry.acl = Acl::open();
+        }
+        return Ok(());
+    }
+    let Archive { top, entries, ancestors, .. } = archive;
+    let above = default_acl(client, top).await?;
+    let lacking = entries.iter().filter(|(path, entry)| lacks_acl(entry) && *path != top);
+    let directories: BTreeSet<&str> = lacking.filter_map(|(path, _)| path::parent(path)).collect();
+
+    let mut acls = HashMap::<&str, Vec<Acl>>::new();
+    let (in_text, others): (Vec<&str>, _) =
+        directories.iter().partition(|directory| !lacks_acl(&entries[**directory]));
+    acls.extend(in_text.into_iter().map(|directory| (directory, entries[directory].acl.clone())));
+    pipeline(
+        others,
+        |directory| client.get_acl(directory),
+        |directory, reply| {
+            match reply {
+                Ok((acl, _)) => drop(acls.insert(directory, acl)),
+                Err(error) if error.code() == Some(ErrorCode::NoAuth) => {
+                    acls.insert(directory, Vec::new());
+                }
+                Err(error) if error.code() == Some(ErrorCode::NoNode) => {}
+                Err(error) => return Err(error),
+            }
+            Ok(())
+        },
+    )
+    .await?;
+
+    // The ACL for the children of each directory. Parents come first.
+    let mut defaults = HashMap::<String, Vec<Acl>>::new();
+    let default_of = |defaults: &HashMap<String, Vec<Acl>>, path: &str| {
+        path::parent(path).and_then(|parent| defaults.get(parent)).unwrap_or(&above).clone()
+    };
+    let mut known = HashMap::new();
+    for directory in directories {
+        let (entry, own) = (&entries[directory], default_of(&defaults, directory));
+        let is_opened = entry.resets_acl && entry.acl.is_empty() && is_public(&own);
+        let default = match acls.remove(directory).filter(|_| !is_opened) {
+            None => own,
+            Some(mut acl) => {
+                acl.retain(|entry| !metadata::is_entry(entry));
+                if !known.contains_key(&acl) {
+                    known.insert(acl.clone(), inherited(client, &acl).await);
+                }
+                known[&acl].clone()
+            }
+        };
+        defaults.insert(directory.into(), default);
+    }
+
+    let ancestors = ancestors.iter_mut().map(|(path, entry)| (&*path, entry));
+    for (path, entry) in ancestors.chain(entries.iter_mut().filter(|(_, it)| lacks_acl(it))) {
+        let link_mark = entry.acl.iter().filter(|acl| metadata::is_entry(acl)).cloned();
+        entry.acl = default_of(&defaults, path).into_iter().chain(link_mark).collect();
+        entry.resets_acl &= is_public(&entry.acl);
+    }
+    Ok(())
 }
 
 /// Returns whether an ACL lets everyone read.

@@ -29,7 +29,7 @@ pub struct Block {
     /// The path with the top of the subtree as root.
     pub path: String,
     pub data: Option<Vec<u8>>,
-    /// `None` in a text without ACLs.
+    /// `None` in a text without ACLs, and empty if the znode has no `acl` line.
     pub acl: Option<Vec<Acl>>,
     /// The least number of its next sequential child.
     pub counter: i32,
@@ -132,9 +132,8 @@ pub fn parse(
             return Err(lines.error(format!("ACL too large: client limit {length_max} bytes")));
         }
         if matches!(keyword, "znode" | END)
-            && let Some((mut block, line)) = current.take()
+            && let Some((block, line)) = current.take()
         {
-            block.acl = block.acl.map(|acl| if acl.is_empty() { Acl::open() } else { acl });
             accept(block, line).map_err(|reason| LineError { line, reason })?;
         }
         let parsed = match (keyword, &mut current) {

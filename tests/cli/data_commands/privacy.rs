@@ -23,6 +23,25 @@ fn a_new_znode_in_a_private_directory_is_private(service: &Service) {
     service.sh("znode get /private/wanted").ok();
 }
 
+fn an_imported_znode_without_an_acl_is_as_private_as_its_directory(service: &Service) {
+    let ann = "znode() { command znode --auth digest:ann:pw \"$@\"; }";
+    let script = r"set -e; znode create /top; znode create --acl auth::cdrwa /top/old
+        printf '%s\n' 'znodefs export 1' 'znode .' end | znode import /top/old/f
+        printf '%s\n' 'znodefs export 1' 'znode .' 'znode f' 'znode old' 'acl auth::cdrwa' 'znode old/f' 'znode old/d' \
+            'znode old/d/f' 'znode new' 'acl auth::cdrwa' 'znode new/f' 'znode old/public' \
+            'acl world:anyone:cdrwa' 'znode old/public/f' end | znode import /top
+        znode export /top | znode import /copy";
+    service.sh(&format!("{ann}; {script}")).ok();
+    for path in ["old/f", "old/d", "old/d/f", "new/f"] {
+        service.sh(&format!("znode get /top/{path}")).fails("not permitted");
+        service.sh(&format!("{ann}; znode get /top/{path}")).ok();
+    }
+    service
+        .sh("znode get /top/f && znode get /top/old/public/f && znode get /copy/old/public/f")
+        .ok();
+}
+
 on_znoded![|server| &super::Service::of(server);
     a_new_znode_in_a_private_directory_is_private,
+    an_imported_znode_without_an_acl_is_as_private_as_its_directory,
 ];

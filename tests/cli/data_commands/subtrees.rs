@@ -124,7 +124,8 @@ fn a_dry_run_shows_what_an_import_changes(service: &Service) {
 
 fn an_interrupted_import_continues_when_it_is_repeated(service: &Service) {
     // The importer may not read or fill the directories afterwards.
-    let child = |number| format!("znode d/e/{number:02}\n  data {}\n", "x".repeat(300));
+    let open = "  acl world:anyone:cdrwa\n";
+    let child = |number| format!("znode d/e/{number:02}\n{open}  data {}\n", "x".repeat(300));
     let private = "  acl ip:192.0.2.1:cdrwa\n";
     let text = format!(
         "znode .\nznode d\n{private}znode d/e\n{private}{}",

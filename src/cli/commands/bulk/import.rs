@@ -13,7 +13,6 @@ use crate::cli::connector::Connector;
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::{Progress, print_line};
 use crate::cli::tree::import::{Import, failure, write};
-use crate::cli::tree::privacy;
 use crate::cli::tree::text::{format_acl, format_data};
 
 /// Create or update a subtree from the text of znode export
@@ -44,8 +43,8 @@ pub struct ImportCommand {
     /// Delete znodes that are not in the text, except ephemeral ones, locks and their ancestors
     #[arg(long)]
     prune: bool,
-    /// Ignore the ACLs in the text: keep existing ones, and open new znodes to everyone. New
-    /// symbolic links remain links
+    /// Ignore the ACLs in the text: keep existing ones, and make new znodes as private as their
+    /// directories. New symbolic links remain links
     #[arg(long)]
     no_acl: bool,
     /// Continue even if hosts would gain access, or a saved access rule would not be restored
@@ -68,11 +67,7 @@ impl ImportCommand {
         let mut text = Import::read(input, &self.path, !self.no_acl, length_max)
             .map_err(|error| Failure::failed(format!("{name}: {error}")))?;
         if text.lacks_acls() {
-            let failed = |error| Failure::operation(&self.path, error, |_| None);
-            let ask = async |client: &Client| {
-                privacy::default_acl(client, &self.path).await.map_err(failed)
-            };
-            text.set_default_acl(&connector.with_session(ask).await?);
+            connector.with_session(async |client| text.complete_acls(client).await).await?;
         }
         let plan = connector.with_session(async |client| self.import(client, &text).await).await?;
         if self.dry_run {

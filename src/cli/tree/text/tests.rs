@@ -6,7 +6,8 @@ use super::*;
 
 fn parse_all(text: &[u8]) -> Result<Vec<Block>, LineError> {
     let mut blocks = Vec::new();
-    parse(text, 1000, |block, _| {
+    parse(text, 1000, |mut block, _| {
+        block.acl = block.acl.map(|acl| if acl.is_empty() { Acl::open() } else { acl });
         blocks.push(block);
         Ok(())
     })?;
