@@ -111,10 +111,27 @@ fn a_restore_refuses_a_directory_that_was_created_again_without_its_rule() {
 }
 
 #[test]
+fn a_wildcard_is_refused_and_a_created_directory_is_reported() {
+    let production = Production::start();
+    let admin = production.host("admin");
+    admin.sh("znode create -p /secrets/key s3cret; znode create '/a*b'").ok();
+    let access = |path: &str| admin.sh(&format!("znode access {path} --write writers"));
+    for path in ["'/secrets/*'", "'/secrets/*/key' --force", "'/secr*' --dry-run"] {
+        access(path).says_only(1, &["covers the whole subtree"]);
+    }
+    assert_eq!(admin.sh("znode ls /secrets").ok(), "key\n");
+    access("/secerts").says_only(0, &["created the directory /secerts"]);
+    access("'/a*b/c'").says_only(0, &["created the directory /a*b/c"]);
+    let existing = access("/secrets");
+    assert!(existing.code == 0 && !existing.stderr.contains("created"), "{existing:?}");
+}
+
+#[test]
 fn commands_say_whose_access_changes_and_where_to_look() {
     let production = with_secret();
     let [admin, reader] = ["admin", "reader"].map(|host| production.host(host));
-    admin.sh("znode access /app/z --read all,dv").says_only(0, &["the group dv has no hosts"]);
+    let said = admin.sh("znode access /app/z --read all,dv");
+    assert!(said.stderr.contains("the group dv has no hosts"), "{said:?}");
     let listed = reader.sh("znode ls -l --sync /app");
     listed.says_only(1, &["/app/secrets", "znode access"]);
     assert!(listed.stdout.ends_with(" z\n"), "{listed:#?}");

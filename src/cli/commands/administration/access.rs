@@ -15,7 +15,7 @@ use crate::cli::connector::{Connector, without_chroot};
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::{print_line, print_table};
 use crate::cli::setup::directory::roster_beside;
-use crate::cli::tree::acl::PathError;
+use crate::cli::tree::acl::{Found, PathError};
 use crate::cli::tree::ancestry;
 use crate::cli::tree::rules::{self, AclChange, RuleChange};
 
@@ -114,8 +114,15 @@ impl AccessCommand {
         let top = goal.top();
         let shown = connector.path_in_chroot(top);
         check_administrator(client).await?;
-        let exists = check_place(client, top).await?;
+        let nearest = check_place(client, top).await?;
+        let exists = nearest.path == top;
         if let RuleChange::Set(rule) = goal {
+            if top[nearest.path.len()..].contains('*') {
+                return Err(Failure::failed(format!(
+                    "cannot create '{shown}': a rule has no wildcards, and covers the whole subtree \
+                     of its path (name the directory)"
+                )));
+            }
             check_members(connector).await?;
             warn_of_closed_ancestors(client, rule).await;
             warn_of_empty_groups(connector, rule);
@@ -134,6 +141,7 @@ impl AccessCommand {
             }
             RuleChange::Set(rule) if !exists => {
                 rules::create(client, rule).await.map_err(failure)?;
+                print_message(&format!("created the directory {shown}"));
                 1 + self.finish(connector, client, &goal, changes).await?
             }
             _ => self.finish(connector, client, &goal, changes).await?,
@@ -294,9 +302,9 @@ async fn check_administrator(client: &Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns whether the znode `top` exists. Fails if it cannot carry an access rule, because it is
-/// reserved or ends with a session.
-async fn check_place(client: &Client, top: &str) -> Result<bool, Failure> {
+/// Returns the znode `top`, or its nearest ancestor. Fails if it cannot carry an access rule, because
+/// it is reserved or ends with a session.
+async fn check_place(client: &Client, top: &str) -> Result<Found, Failure> {
     if rules::is_exempt(top) {
         return Err(Failure::failed(format!("{top} is reserved, and cannot have a rule")));
     }
@@ -307,7 +315,7 @@ async fn check_place(client: &Client, top: &str) -> Result<bool, Failure> {
         let path = found.path;
         return Err(Failure::failed(format!("{path} ends with a session (name its directory)")));
     }
-    Ok(found.path == top)
+    Ok(found)
 }
 
 /// Fails unless every member confirms that it knows rules. Any voter may lead next, and each member
