@@ -127,6 +127,28 @@ fn a_wildcard_is_refused_and_a_created_directory_is_reported() {
 }
 
 #[test]
+fn a_rule_for_one_file_needs_force_if_its_directory_has_more_readers() {
+    let production = Production::start();
+    let admin = production.host("admin");
+    let script = "set -e; znode create -p /d/key s3cret; znode create /d/motd hello
+        znode create /d/empty; znode create /d/parent data; znode create /d/parent/child";
+    admin.sh(script).ok();
+    let command = "znode access /d/key --write writers";
+    admin.sh(command).says_only(1, &["directory", "--force", "nothing was changed"]);
+    assert!(admin.sh(&format!("{command} --dry-run")).stderr.contains("--force"));
+    assert!(admin.sh("znode access /d/key").ok().contains("no rule"));
+    for arguments in [
+        "/d/key --write writers --force",
+        "/d/key --read db",
+        "/d/motd --read all",
+        "/d/empty --read db",
+        "/d/parent --read db",
+    ] {
+        admin.sh(&format!("znode access {arguments}")).ok();
+    }
+}
+
+#[test]
 fn commands_say_whose_access_changes_and_where_to_look() {
     let production = with_secret();
     let [admin, reader] = ["admin", "reader"].map(|host| production.host(host));

@@ -6,7 +6,7 @@ use znodefs_client::recipe::lock_directory::is_lock_directory;
 use znodefs_client::{Client, Operations};
 use znodefs_common::subtree::gains::Gains;
 use znodefs_wire::role::rule::{self, Hosts, Rule};
-use znodefs_wire::role::{self};
+use znodefs_wire::role::{self, Role};
 use znodefs_wire::{Permissions, path};
 
 use super::ensemble::replicas::Replicas;
@@ -60,7 +60,8 @@ pub struct AccessCommand {
     /// Print the changes without making them
     #[arg(short = 'n', long, requires = "change")]
     dry_run: bool,
-    /// Also open private znodes to the new readers, or with --remove to the hosts of the rule above
+    /// Also open private znodes to the new readers, or with --remove to the hosts of the rule above.
+    /// Also set a rule on a single file in a directory that more hosts can read
     #[arg(long, requires = "change")]
     force: bool,
 }
@@ -117,12 +118,7 @@ impl AccessCommand {
         let nearest = check_place(client, top).await?;
         let exists = nearest.path == top;
         if let RuleChange::Set(rule) = goal {
-            if top[nearest.path.len()..].contains('*') {
-                return Err(Failure::failed(format!(
-                    "cannot create '{shown}': a rule has no wildcards, and covers the whole subtree \
-                     of its path (name the directory)"
-                )));
-            }
+            self.check_top(client, &nearest, rule, shown).await?;
             check_members(connector).await?;
             warn_of_closed_ancestors(client, rule).await;
             warn_of_empty_groups(connector, rule);
@@ -156,6 +152,43 @@ impl AccessCommand {
             RuleChange::Remove(_) => "removed the rule".into(),
         };
         say(format!("{shown}: {outcome}; znodes changed: {count}"))
+    }
+
+    /// Fails if a new rule would not protect what the user probably means. `nearest` is its top, or
+    /// the nearest ancestor of that.
+    async fn check_top(
+        &self,
+        client: &Client,
+        nearest: &Found,
+        rule: &Rule,
+        shown: &str,
+    ) -> Result<(), Failure> {
+        if rule.top[nearest.path.len()..].contains('*') {
+            return Err(Failure::failed(format!(
+                "cannot create '{shown}': a rule has no wildcards, and covers the whole subtree of \
+                 its path (name the directory)"
+            )));
+        }
+        let is_file = nearest.stat.data_length > 0 && nearest.stat.num_children == 0;
+        let is_new = nearest.path == rule.top && !rule::is_top(&nearest.acl, &rule.top);
+        let Some(parent) = path::parent(&rule.top).filter(|_| is_file && is_new && !self.force)
+        else {
+            return Ok(());
+        };
+        let mut directory = rules::nearest(client, parent).await.map_err(failure)?.acl;
+        directory.retain(|entry| *entry != Role::Admin.acl(entry.permissions));
+        if rule::covers(&rule.acl(), &directory, Permissions::READ) {
+            return Ok(());
+        }
+        let objection = format!(
+            "{shown} is a file, and more hosts could read an editor's copy of it in its directory \
+             (keep it in a directory that has the rule, or add --force)"
+        );
+        if self.dry_run {
+            print_message(&objection);
+            return Ok(());
+        }
+        Err(Failure::failed(format!("{objection}; nothing was changed")))
     }
 
     /// Writes the ACLs, then scans again for znodes that were created meanwhile, until none is
