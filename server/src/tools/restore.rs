@@ -43,7 +43,7 @@ use subtree::Subtree;
 /// Arguments of `znoded restore`.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("online").args(["servers", "subtree"]).multiple(true))]
-#[command(group = clap::ArgGroup::new("checked").args(["subtree", "displace"]))]
+#[command(group = clap::ArgGroup::new("checked").args(["servers", "subtree", "displace"]).multiple(true))]
 #[command(mut_arg("timeout", |timeout| timeout.default_value("30s")))]
 #[command(mut_arg("connect_timeout", |timeout| timeout.default_value("10s")))]
 #[command(after_help = format!("\
@@ -85,7 +85,7 @@ pub(crate) struct RestoreArguments {
     #[arg(long, requires = "path", conflicts_with = "online")]
     displace: bool,
 
-    /// Show what --path or --displace would change, and change nothing
+    /// Show what --servers, --path or --displace would change, and change nothing
     #[arg(long, requires = "checked")]
     dry_run: bool,
 
@@ -260,7 +260,7 @@ fn restore_online(arguments: &RestoreArguments, tree: &DataTree) -> Result<(), T
     let RestoreArguments { replace, force, dry_run, .. } = *arguments;
     online::with_client(&target, async |client| match &arguments.subtree {
         Some(top) => Subtree { backup: tree, top, replace, force, dry_run }.restore(client).await,
-        None => whole::restore(client, tree, &target).await,
+        None => whole::restore(client, tree, &target, dry_run).await,
     })
 }
 

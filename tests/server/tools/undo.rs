@@ -81,6 +81,28 @@ impl Backup {
 }
 
 #[test]
+fn a_dry_run_of_a_whole_restore_lists_the_changes_and_makes_none() {
+    let server = Znoded::start();
+    let mut client = WireClient::connect(&server.address());
+    client.create("/changed", Some(b"old"));
+    client.create("/deleted", None);
+    let backup = Backup::of(&server);
+    client.set("/changed", Some(b"new"));
+    client.delete("/deleted").unwrap();
+    client.create("/newer", Some(b"x"));
+    let before = (client.stat("/"), client.stat("/changed"));
+
+    let listed = backup.restore("--replace --dry-run").ok();
+    let changes = "change /changed\n-new\n+old\ncreate /deleted\ndelete /newer\n";
+    assert!(listed.starts_with(changes), "{listed}");
+    assert!(listed.contains("1 created, 1 reset, 1 deleted"), "{listed}");
+    backup.restore("--dry-run").ends_saying(1, &["add --replace"]);
+    assert_eq!((client.stat("/"), client.stat("/changed")), before);
+    backup.restore("--replace").ok();
+    assert_eq!(client.data("/changed").unwrap(), "old");
+}
+
+#[test]
 fn files_come_back_with_their_modes_links_and_times() {
     let server = Znoded::start();
     let mount = Mount::of(&server.address(), &[]);

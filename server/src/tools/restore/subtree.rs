@@ -125,7 +125,7 @@ impl Subtree<'_> {
     }
 }
 
-fn print_changes(plan: &Plan<'_>) -> Result<(), WriteError> {
+pub(super) fn print_changes(plan: &Plan<'_>) -> Result<(), WriteError> {
     for (path, change) in &plan.changes {
         say!("{} {}", change.verb(), escape::whole(path));
         let Change::Update { data, acl } = change else { continue };

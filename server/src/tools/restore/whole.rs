@@ -10,7 +10,7 @@ use znodefs_wire::role::{REVOKED_PATH, is_default};
 use super::attempts::Attempts;
 use super::contents::Contents;
 use super::online::{RestoreTarget, has_scheme};
-use super::subtree::select;
+use super::subtree::{print_changes, select};
 use super::summary::Summary;
 use crate::error::tool::ToolError;
 use crate::tools::report::say;
@@ -19,6 +19,7 @@ pub(super) async fn restore(
     client: &Client,
     backup: &DataTree,
     target: &RestoreTarget,
+    dry_run: bool,
 ) -> Result<(), ToolError> {
     // An empty chroot that the backup lacks takes the whole backup, which overwrites nothing.
     let chroot = client.chroot().filter(|chroot| target.replace || backup.node(chroot).is_some());
@@ -46,13 +47,41 @@ pub(super) async fn restore(
         }
         let mut checked = Vec::new();
         for plan in &plans {
+            if dry_run {
+                print_changes(plan)?;
+            }
             check_complete(plan)?;
             checked.push(attempts.writer.check(plan).await?);
         }
-        attempts.apply(checked).await?;
+        if !dry_run {
+            attempts.apply(checked).await?;
+        }
         Ok(plans[0].ephemerals)
     });
     let ephemerals = ephemerals.await?;
+    if dry_run {
+        let Summary { created, reset, deleted, .. } = summary;
+        say!(
+            "{}: would be restored as of transaction {}: {created} created, {reset} reset, \
+             {deleted} deleted",
+            target.servers,
+            backup.last_applied()
+        );
+        summary.print_warnings();
+    } else {
+        report(backup, target, &contents, &summary, ephemerals);
+    }
+    Ok(())
+}
+
+/// Prints what a restore has done. It has left `ephemerals` znodes of the tree as they are.
+fn report(
+    backup: &DataTree,
+    target: &RestoreTarget,
+    contents: &Contents<'_>,
+    summary: &Summary,
+    ephemerals: usize,
+) {
     say!(
         "{}: created {} znodes as of transaction {} after deleting {}; dropped {} ephemeral \
          znodes; versions, times and zxids start over",
@@ -76,7 +105,6 @@ pub(super) async fn restore(
             escape::whole(summary.reset_counters.join(", "))
         );
     }
-    Ok(())
 }
 
 fn reserved_subtree<'a>(backup: &'a DataTree, top: &str) -> Result<Archive<'a>, WriteError> {
