@@ -35,6 +35,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "the tree of {{ $labels.job }} has {{ $value | humanizePercentage }} of maxTreeBytes: see znode ls --sizes"
+      - alert: ZnodefsHistoryCut
+        expr: history_cut{job="znodefs"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has less than half of history.retainHours to undo: znode ensemble status says why"
       - alert: ZnodefsDiskStalled
         expr: disk_stalled{job="znodefs"} == 1
         labels: { severity: critical }

@@ -98,6 +98,8 @@ pub struct SharedState {
     pub snapshots: OnceLock<PathBuf>,
     /// The history on the disks, at the last look.
     pub(crate) history: parking_lot::Mutex<Extent>,
+    /// Why this process has last removed history that is younger than `history.retainHours`.
+    pub(crate) history_shortage: Mutex<Option<String>>,
     /// The time from which clients other than superusers see the history.
     pub(crate) history_since_ms: i64,
     /// Who has a query of the history running, and of which kind.
@@ -154,6 +156,7 @@ impl SharedState {
             sasl: None,
             snapshots: OnceLock::new(),
             history: Default::default(),
+            history_shortage: Mutex::default(),
             history_since_ms: clock.wall_ms(),
             history_queries: Mutex::default(),
             password_key: Mutex::default(),

@@ -190,7 +190,22 @@ fn server_state(shared: &SharedState) -> String {
     if let Some(waiting) = &status.waiting {
         line!(out, "{waiting}");
     }
+    if let Some(note) = history_note(shared) {
+        line!(out, "History: {note}");
+    }
     out + &warning_lines(shared, &status)
+}
+
+/// Returns a note if a lack of space has cut the history to less than half of its time. The history
+/// of a new replica is short too, but nothing has cut it.
+fn history_note(shared: &SharedState) -> Option<String> {
+    let reason = shared.history_shortage.lock().clone()?;
+    let reach_ms = (shared.clock.wall_ms() - shared.history.lock().since_ms?).max(0);
+    let wanted = shared.config.history_time;
+    (reach_ms < wanted.as_millis() as i64 / 2).then(|| {
+        let (minutes, hours) = (reach_ms / 60_000, wanted.as_secs() / 3600);
+        format!("the history reaches back {minutes} min instead of {hours} h ({reason})")
+    })
 }
 
 /// Ends a line of `stat`, and replaces the colons in its value, for which zktop shows a server as

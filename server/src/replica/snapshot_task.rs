@@ -208,7 +208,7 @@ fn purge_and_trim(shared: &SharedState, snapshots: &SnapshotFiles, log: &LogRead
     if let Err(error) = purge(snapshots, log, policy.snapshots_kept) {
         warn!(%error, "cannot remove old snapshots and logs");
     }
-    trim_history(&shared.config, snapshots.disk(), &**log.disk(), &*shared.clock, is_full);
+    trim_and_note(shared, snapshots, log, is_full);
 }
 
 /// Trims the history. If space is still short, purges without waiting for the next snapshot, which a
@@ -216,7 +216,7 @@ fn purge_and_trim(shared: &SharedState, snapshots: &SnapshotFiles, log: &LogRead
 pub(crate) fn make_room(shared: &SharedState, snapshots: &SnapshotFiles, log: &LogReader) {
     let Some(policy) = shared.config.purge else { return };
     let is_full = shared.status.borrow().disk_full;
-    trim_history(&shared.config, snapshots.disk(), &**log.disk(), &*shared.clock, is_full);
+    trim_and_note(shared, snapshots, log, is_full);
     match is_purge_urgent(snapshots, log, policy.snapshots_kept, is_full) {
         Ok(true) => purge_old(shared, snapshots, log),
         Ok(false) => {}
@@ -224,22 +224,29 @@ pub(crate) fn make_room(shared: &SharedState, snapshots: &SnapshotFiles, log: &L
     }
 }
 
-/// Removes the history that is too old or too large, or whose space is needed.
+fn trim_and_note(shared: &SharedState, snapshots: &SnapshotFiles, log: &LogReader, is_full: bool) {
+    let (data, log) = (snapshots.disk(), &**log.disk());
+    if let Some(reason) = trim_history(&shared.config, data, log, &*shared.clock, is_full) {
+        *shared.history_shortage.lock() = Some(reason);
+    }
+}
+
+/// Removes the history that is too old or too large, or whose space is needed. Returns the reason
+/// if some of it was not too old.
 pub(crate) fn trim_history(
     config: &ServerConfig,
     data: &dyn Disk,
     log: &dyn Disk,
     clock: &dyn Clock,
     is_full: bool,
-) {
-    let Some(policy) = config.purge else { return };
+) -> Option<String> {
+    let policy = config.purge?;
     let retention = Retention {
         time: config.history_time,
         bytes_max: if config.history_time.is_zero() { 0 } else { policy.history_bytes_max },
         segment_length: config.log_preallocation,
         is_full,
     };
-    if let Err(error) = history::trim(data, log, retention, clock.wall_ms()) {
-        warn!(%error, "cannot remove old history");
-    }
+    let trimmed = history::trim(data, log, retention, clock.wall_ms());
+    trimmed.inspect_err(|error| warn!(%error, "cannot remove old history")).ok()?
 }

@@ -1,5 +1,6 @@
-//! The warnings that `status`, `top` and the console show. Together with the servers that do not
-//! serve, they cover each alert about replicas in `docs/prometheus/alerts.yml`. No I/O.
+//! The warnings that `status`, `top` and the console show. Together with the notes, and the servers
+//! that do not serve, they cover each alert about replicas in `docs/prometheus/alerts.yml`.
+//! No I/O.
 
 use super::{EnsembleStatus, ServerStatus};
 
@@ -20,6 +21,13 @@ impl EnsembleStatus {
         self.servers
             .iter()
             .filter_map(|(address, server)| Some((&**address, self.warning(server)?)))
+    }
+
+    /// Returns each address whose history is cut short, with its note. That is no warning, since it
+    /// must not hold up an upgrade.
+    pub fn notes(&self) -> impl Iterator<Item = (&String, &String)> {
+        let servers = self.servers.iter();
+        servers.filter_map(|(address, server)| Some((address, server.values.get("History")?)))
     }
 
     /// Returns a warning if the ensemble may have further servers.

@@ -1,7 +1,8 @@
 //! The warnings of `znode ensemble status` and `znode top`.
 
 use znodefs::wire::membership::parse_line;
-use znodefs_tests::{Feature, Network, Shell, WireClient};
+use znodefs_tests::ensemble::SERVICE_LIMIT;
+use znodefs_tests::{Feature, Network, Shell, WireClient, wait_until};
 
 use super::{start, top_until, wait_for_output};
 
@@ -28,6 +29,25 @@ fn a_tree_near_its_limit_is_a_warning() {
     top_until(&admin, "maxTreeBytes");
     admin.sh("znode rm /b").ok();
     recovers(&admin);
+}
+
+#[test]
+fn a_history_that_is_cut_short_is_a_note() {
+    let production = start("history.sizeLimitInMb=1\nsnapCount=10\npreAllocSize=64\n");
+    let admin = production.host("admin").shell();
+    let is_cut = || production.ensemble.monitored(1, "zk_history_cut");
+    recovers(&admin);
+    assert_eq!(admin.sh("znode ensemble status").stderr, "", "a new ensemble has no note");
+    assert_eq!(is_cut().as_deref(), Some("0"));
+
+    let mut client = production.client();
+    client.create("/large", None);
+    wait_until("the history is cut", SERVICE_LIMIT, || {
+        (0..10).for_each(|_| client.set("/large", Some(&[0; 30_000])));
+        is_cut().as_deref() == Some("1")
+    });
+    let note = "min instead of 24 h (history.sizeLimitInMb is reached)";
+    wait_for_output(&admin, "znode ensemble status --strict 2> said && cat said", note);
 }
 
 #[test]

@@ -212,6 +212,12 @@ fn add_history(shared: &SharedState, all: &mut MetricList) {
     let reach_ms = history.since_ms.map_or(0, |since_ms| shared.clock.wall_ms() - since_ms);
     all.gauge("history_reach", reach_ms.max(0) / 1000, "Seconds that the history reaches back");
     all.gauge("history_size", history.bytes, "Bytes of the files that only the history needs");
+    let is_cut = u64::from(super::history_note(shared).is_some());
+    all.gauge(
+        "history_cut",
+        is_cut,
+        "1 while a lack of space has cut the history to less than half",
+    );
 }
 
 fn add_traffic(shared: &SharedState, all: &mut MetricList) {

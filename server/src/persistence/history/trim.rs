@@ -71,17 +71,18 @@ impl<'a> Usage<'a> {
 }
 
 /// Removes the oldest history while the rest reaches back far enough, exceeds the limits, or is
-/// larger than the free space that the next snapshots and segments do not need.
+/// larger than the free space that the next snapshots and segments do not need. Returns the reason if
+/// it had to remove history that is not too old.
 pub(crate) fn trim(
     data: &dyn Disk,
     log: &dyn Disk,
     retention: Retention,
     now_ms: i64,
-) -> Result<(), DiskError> {
+) -> Result<Option<String>, DiskError> {
     let mut snapshots = list(data, parse_snapshot_name)?;
     let segments = list(log, parse_segment_name)?;
     if snapshots.iter().chain(&segments).all(|file| file.history_length.is_none()) {
-        return Ok(());
+        return Ok(None);
     }
     let tree_length = snapshots.last().and_then(|newest| data.length(&newest.name).ok());
     let mut of_data = Usage::of(data, &snapshots, tree_length.unwrap_or_default());
@@ -116,11 +117,12 @@ pub(crate) fn trim(
             segments = rest;
         }
     }
-    if let Some(reason) = shortage.filter(|_| retention.bytes_max > 0) {
+    let shortage = shortage.filter(|_| retention.bytes_max > 0);
+    if let Some(reason) = &shortage {
         let begins = format_time(extent(data, log)?.since_ms.unwrap_or(now_ms));
         warn!(%begins, %reason, "removed history that is younger than history.retainHours");
     }
-    Ok(())
+    Ok(shortage)
 }
 
 /// Returns the reason why the history is too large, if it is.

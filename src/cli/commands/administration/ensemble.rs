@@ -125,6 +125,9 @@ async fn status(connector: &Connector<'_>, options: &StatusCommand) -> Result<()
         print_lines(&mut out, &table(&ensemble))?;
     }
 
+    for (address, note) in ensemble.notes() {
+        print_message(&format!("note: {address}: {note}"));
+    }
     if ensemble.servers.values().all(|server| server.is_missing()) {
         return Err(Failure::failed(
             "no leader: no server answers this client (start a majority of the voters, or check the \
