@@ -41,6 +41,34 @@ pub mod client_connection {
     pub use crate::net::client_connection::forget;
 }
 
+/// Keys without TLS.
+pub mod keys {
+    use znodefs_wire::role::revocation::Revocable;
+
+    use super::Database;
+    use crate::shared::connection::Connection;
+
+    /// Makes a replica follow the revocations in its tree, as `ssl.roles` does.
+    pub fn follow_revocations(database: &Database) {
+        database.revoked.get_or_init(Default::default);
+        database.copy_revoked_keys(None);
+    }
+
+    /// Returns whether a handshake with this key fails.
+    pub fn is_revoked(database: &Database, key_id: &str) -> bool {
+        database.revoked.get().is_some_and(|revoked| revoked.contains(&key(key_id)))
+    }
+
+    /// Completes the handshake of a connection with this key.
+    pub fn present(connection: &Connection, key_id: &str) {
+        connection.outbox().key = Some(key(key_id));
+    }
+
+    fn key(key_id: &str) -> Revocable {
+        Revocable::new(key_id.into(), String::new(), 0)
+    }
+}
+
 /// Reading the files of Apache ZooKeeper.
 pub mod zookeeper {
     pub use crate::tools::read_zookeeper_directory;

@@ -266,7 +266,7 @@ impl Replica {
             self.disconnect_overdue_clients();
         }
         self.confirm_late_moves(effects);
-        self.end_revoked_sessions(effects);
+        self.close_barred_connections();
         self.expire_local_sessions(effects);
         if self.makes_transactions() {
             self.expire_sessions(effects);

@@ -91,6 +91,7 @@ fn invariants_hold_while_members_fail_more_often_than_clients_write() {
         total.wipes,
         total.restores,
         total.refused_restores,
+        total.revoked_keys_rejected,
         total.handovers,
         total.transfers,
         total.syncs,

@@ -115,7 +115,7 @@ impl Replica {
     /// leader has completed.
     pub(super) fn release_held_clients(&mut self, effects: &mut Effects) {
         self.disconnect_overdue_clients();
-        self.end_revoked_sessions(effects);
+        self.close_barred_connections();
         let (mut clients, mut resent) = (0, 0);
         for HeldClient { connection, .. } in std::mem::take(&mut self.held).clients.into_values() {
             if !self.still_waits(&connection) {

@@ -1,26 +1,24 @@
-//! Tracks the list of revoked keys in the tree (`ssl.roles`), and ends the sessions of such keys.
-//! Closes the connections whose certificates expire.
-
-use std::sync::Arc;
+//! Tracks the list of revoked keys in the tree (`ssl.roles`), and closes the connections whose key is
+//! revoked or whose certificate has expired.
+//!
+//! It never ends their sessions. A lock holder relies on its lease until the session could have
+//! expired, so an earlier end would give the lock a second holder. Meanwhile a client with a valid key
+//! can resume the session, and keeps its locks.
 
 use hashbrown::HashMap;
 use tracing::warn;
 use znodefs_wire::role::revocation::Revocable;
 use znodefs_wire::{SessionId, Zxid};
 
-use super::role_state::ServingRole;
-use super::{Effects, Replica};
+use super::Replica;
 use crate::shared::connection::Connection;
 
 #[derive(Debug, Default)]
 pub(super) struct Revocation {
     /// The version of the list when it was last copied.
     copied: Option<Zxid>,
-    /// The key with which each open session last connected here. It outlives the connection, so
-    /// that a host that is down loses its locks too.
+    /// The key with which each open session last connected here.
     pub keys: HashMap<SessionId, Revocable>,
-    /// Whether `keys` may contain a revoked one.
-    is_due: bool,
     /// A lower bound for the expiry of all connections' certificates, in seconds since 1970.
     next_expiry: i64,
 }
@@ -31,16 +29,14 @@ impl Replica {
     pub(super) fn note_key(&mut self, session_id: SessionId, connection: &Connection) {
         let Some(key) = connection.outbox().key.take() else { return };
         if self.database.revoked.get().is_some_and(|revoked| revoked.contains(&key)) {
+            self.by_connection.remove(&connection.id);
             connection.close();
-            self.revocation.is_due = true;
         }
         let expiry = key.expiry().unwrap_or(i64::MAX);
         self.revocation.next_expiry = self.revocation.next_expiry.min(expiry);
         self.revocation.keys.insert(session_id, key);
     }
 
-    /// Closes the connections whose certificates have expired. Their sessions stay open, so a
-    /// client with a renewed certificate reconnects and keeps its locks.
     fn close_expired_connections(&mut self) {
         let now = self.now.wall_ms / 1000;
         let Revocation { keys, next_expiry, .. } = &mut self.revocation;
@@ -59,31 +55,20 @@ impl Replica {
         }
     }
 
-    /// Closes the connections of revoked keys and ends their sessions. If an election loses such a
-    /// request, the session expires.
-    pub(super) fn end_revoked_sessions(&mut self, effects: &mut Effects) {
+    /// Closes the connections whose key is revoked or whose certificate has expired.
+    pub(super) fn close_barred_connections(&mut self) {
         self.close_expired_connections();
-        if let Some(version) = self.database.copy_revoked_keys(self.revocation.copied) {
-            self.revocation.copied = Some(version);
-            self.revocation.is_due = true;
-        }
-        let role = self.role_state.role;
-        if role == ServingRole::NotServing || !std::mem::take(&mut self.revocation.is_due) {
-            return;
-        }
-        let database = Arc::clone(&self.database);
-        let Some(revoked) = database.revoked.get() else { return };
-        let keys = &mut self.revocation.keys;
-        let ended: Vec<_> = keys.extract_if(|_, key| revoked.contains(key)).collect();
-        let tree = database.tree.read();
-        for (session_id, key) in ended {
-            warn!(session = %session_id, %key, "ending session: its key was revoked");
-            if let Some(connection) = self.by_session.remove(&session_id) {
-                self.by_connection.remove(&connection.id);
+        let Some(version) = self.database.copy_revoked_keys(self.revocation.copied) else { return };
+        self.revocation.copied = Some(version);
+        let Some(revoked) = self.database.revoked.get() else { return };
+        for (session_id, key) in &self.revocation.keys {
+            // Without its entry, the requests that it has already queued are dropped.
+            if revoked.contains(key)
+                && let Some(connection) = self.by_session.get(session_id)
+                && self.by_connection.remove(&connection.id).is_some()
+            {
+                warn!(session = %session_id, %key, "closing connection: its key was revoked");
                 connection.close();
-            }
-            if matches!(role, ServingRole::Leading | ServingRole::Learning) {
-                self.submit_end_of_session(&tree, session_id, effects);
             }
         }
     }

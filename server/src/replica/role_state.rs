@@ -301,7 +301,7 @@ impl Replica {
             effects.zab.push(asked.answer(valid));
         }
 
-        self.end_revoked_sessions(effects);
+        self.close_barred_connections();
     }
 
     /// Processes requests of a connection.
@@ -520,10 +520,8 @@ impl Replica {
                 SessionOwner(u64::from(server))
             },
         };
-        // The session may have moved to another replica, with a key that is still valid.
-        if request.connection == NO_CONNECTION
-            && self.processor.check_session(tree, request.session_id, pending.owner).is_err()
-        {
+        // A replica of 0.13 asks to end the session of a revoked key, whose lease may still last.
+        if request.connection == NO_CONNECTION {
             return;
         }
 
@@ -576,25 +574,6 @@ impl Replica {
             body: (timeout_ms as i32).to_be_bytes().to_vec().into(),
         };
         self.role_state.submitted.push(connection, Submission::Write(waiting));
-        self.submit(tree, &request, effects);
-    }
-
-    /// Asks the leader to end a session that was last connected to this replica.
-    pub(super) fn submit_end_of_session(
-        &mut self,
-        tree: &DataTree,
-        session_id: SessionId,
-        effects: &mut Effects,
-    ) {
-        let request = ForwardedRequest {
-            session_id,
-            xid: 0,
-            op_code: OpCode::CloseSession as i32,
-            connection: NO_CONNECTION,
-            is_local: false,
-            identities: None,
-            body: Bytes::new(),
-        };
         self.submit(tree, &request, effects);
     }
 

@@ -115,15 +115,16 @@ fn roles_bind_whatever_acls_say() {
 }
 
 #[test]
-fn a_revoked_key_loses_its_sessions_and_stays_out() {
+fn a_revoked_key_loses_its_connections_but_not_its_leases_and_stays_out() {
     let mut hosts = Hosts::start();
     let _bystander = hosts.register("two", 1, "/up/bystander");
     let _holders = [1, 2, 3].map(|id| hosts.register("one", id, &format!("/up/{id}")));
     hosts.register("one", hosts.ensemble.follower(), "/up/dead").process().kill();
     hosts.revoke("one");
-    wait_until("its sessions have ended", SERVICE_LIMIT, || {
-        hosts.sh("reader", "znode ls /up").ok() == "bystander\n"
+    wait_until("its connections are closed", SERVICE_LIMIT, || {
+        (1..=3).all(|id| hosts.ensemble.log_text(id).contains("its key was revoked"))
     });
+    assert_eq!(hosts.sh("reader", "znode ls --sync /up").ok(), "1\n2\n3\nbystander\ndead\n");
     hosts.assert_refused(
         "two",
         "znode rm /zookeeper/revoked/$(znode ls /zookeeper/revoked)",

@@ -13,6 +13,7 @@ use znodefs::{SessionId, Zxid};
 
 use self::read_only::{Alone, Offer};
 use self::request::{ClientRequest, PendingRequest};
+use super::faults::revocation::Keys;
 use super::invariants::watches::Watches;
 use super::world::{Happening, Phase, World};
 use crate::network::{Side, Wire};
@@ -63,6 +64,7 @@ pub struct Client {
     /// A previous connection of the session that was not closed.
     pub former: Option<Link>,
     pub watches: Watches,
+    pub keys: Keys,
     /// Whether the client only watches the whole tree.
     pub watches_all: bool,
     pub next_xid: i32,
@@ -94,6 +96,7 @@ impl Client {
             link: None,
             former: None,
             watches: Watches::default(),
+            keys: Keys::default(),
             watches_all: number % 4 == 3,
             next_xid: 1,
             open_writes: 0,

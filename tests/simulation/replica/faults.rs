@@ -9,6 +9,7 @@ pub mod full_link;
 mod healing;
 pub mod margins;
 pub mod operator;
+pub mod revocation;
 pub mod slowness;
 
 use znodefs::Zxid;
@@ -48,6 +49,9 @@ impl World {
         }
         if self.plan.reads_without_quorum() && self.fault_random.percent(20) {
             return self.lose_quorum();
+        }
+        if self.plan.revokes_keys() && self.fault_random.percent(30) {
+            return self.revoke_key();
         }
         let node = self.fault_random.below(self.nodes.len());
         self.disturb(self.agenda.now());

@@ -8,7 +8,7 @@ use znodefs::wire::membership::Member;
 use znodefs::{Epoch, Zxid};
 use znodefs_server::harness::{
     ClientConnection, Clock, Disk, Disks, Driver, Environment, LogWorker, MemoryDisk, SharedState,
-    SnapshotTask, ensemble,
+    SnapshotTask, ensemble, keys,
 };
 
 use super::clock::NodeClock;
@@ -223,6 +223,7 @@ impl Node {
             .map_err(|error| error.to_string())?;
         let found = look_at(&recovered)?;
         let database = Arc::clone(&recovered.database);
+        keys::follow_revocations(&database);
         let service = SharedState::new(config, database, clock);
         let service = Arc::new(service);
         let member_io = Arc::new(SimulatedIo::default());

@@ -67,6 +67,7 @@ counts!(
     wipes,
     restores,
     refused_restores,
+    revoked_keys_rejected,
     disk_failures,
     full_disks,
     rotten_bits,

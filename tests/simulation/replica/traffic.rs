@@ -1,7 +1,7 @@
 //! Connections and links between members, and between clients and members.
 
 use znodefs_server::harness::{
-    ClientConnection, Clock, LinkEvent, MemberEvent, PortEvent, WaitReason, client_connection,
+    ClientConnection, Clock, LinkEvent, MemberEvent, PortEvent, WaitReason, client_connection, keys,
 };
 
 use super::node::Served;
@@ -108,6 +108,11 @@ impl World {
         if self.nodes[node].process.is_none() || !self.network.is_connected(participant, node) {
             return None;
         }
+        let key = self.key_of(client);
+        if keys::is_revoked(&self.process(node, life)?.service.database, &key) {
+            self.counts.revoked_keys_rejected += 1;
+            return None;
+        }
         let connection = self.network.connect((participant, 0), (node, life));
         let (wall_ms, now_ms) = {
             let clock = &self.nodes[node].clock;
@@ -116,6 +121,7 @@ impl World {
         let process = self.process(node, life)?;
         let peer = ([127, 0, 0, 1], 40_000 + client as u16).into();
         let admitted = process.service.connections.admit(peer, wall_ms, now_ms).ok()?;
+        keys::present(&admitted, &key);
         let client = ClientConnection::new(process.service.clone(), admitted);
         process.clients.insert(connection, Served::new(client));
         Some(connection)

@@ -168,7 +168,7 @@ impl Replica {
             former.close();
         }
         if is_move(txn) && !self.by_session.contains_key(&txn.session_id) {
-            // The session may have a new key now, and then outlasts the revocation of this one.
+            // The session may have a new key now.
             self.revocation.keys.remove(&txn.session_id);
         }
     }

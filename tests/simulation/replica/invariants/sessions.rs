@@ -1,6 +1,7 @@
 //! Checks sessions: each one begins once, does not expire while its client is heard in time (except
 //! during disturbances), and never returns. When it expires, its client has had no reply for a third
-//! of its timeout, or the connection has closed with that reply.
+//! of its timeout, or the connection has closed with that reply, and the lease of its last `sync` has
+//! run out.
 
 use std::collections::BTreeMap;
 
@@ -38,6 +39,17 @@ pub struct Life {
 }
 
 impl Life {
+    /// A lock holder kills its job five sixths of the timeout after it has sent its last answered `sync`.
+    fn check_lease(&self, session_id: SessionId, ended_us: u64) -> Check {
+        let lease_end_us = self.confirmed_us + self.shortest_timeout_ms * 1_000 * 5 / 6;
+        if self.confirmed_us == 0 || lease_end_us <= ended_us {
+            return Ok(());
+        }
+        let detail =
+            format!("{session_id} ends at {ended_us} us, and its lease at {lease_end_us} us");
+        violation("no session ends while its client's lease lasts", detail)
+    }
+
     fn check_last_reply(&self, session_id: SessionId) -> Check {
         let Some((expired_us, (replied_us, node))) = self.expired_us.zip(self.last_reply) else {
             return Ok(());
@@ -174,6 +186,7 @@ impl Sessions {
                     let detail = format!("{} ends at {}", txn.session_id, txn.zxid);
                     return violation("a sync confirms no session that is expiring", detail);
                 }
+                life.check_lease(txn.session_id, proposed_us)?;
                 life.check_last_reply(txn.session_id)?;
                 self.check_expiry(txn, proposed_us, disturbed_us)
             }
