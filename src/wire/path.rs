@@ -7,6 +7,8 @@
 pub mod clients;
 pub mod condition;
 #[doc(hidden)]
+pub mod key_sessions;
+#[doc(hidden)]
 pub mod report;
 
 /// The znode that holds the configuration of the ensemble.

@@ -7,6 +7,7 @@ mod files;
 mod guide;
 mod machines;
 mod old_directory;
+mod revocation;
 mod running;
 mod secrets;
 mod status;

@@ -607,7 +607,7 @@ fn reserved_path<'a>(request: &'a RawRequest, prefix: &str) -> Option<&'a str> {
 
 /// Returns whether a request asks for something that is not in the tree.
 fn is_for_task(request: &RawRequest) -> bool {
-    client_list::cursor(request).is_some() || history::path(request).is_some()
+    client_list::query(request).is_some() || history::path(request).is_some()
 }
 
 /// Queues such a request as one with a large reply: the core leaves those to the connection's task,

@@ -5,20 +5,17 @@
 //! expired, so an earlier end would give the lock a second holder. Meanwhile a client with a valid key
 //! can resume the session, and keeps its locks.
 
-use hashbrown::HashMap;
 use tracing::warn;
-use znodefs_wire::role::revocation::Revocable;
 use znodefs_wire::{SessionId, Zxid};
 
 use super::Replica;
 use crate::shared::connection::Connection;
+use crate::shared::database::UsedKey;
 
 #[derive(Debug, Default)]
 pub(super) struct Revocation {
     /// The version of the list when it was last copied.
     copied: Option<Zxid>,
-    /// The key with which each open session last connected here.
-    pub keys: HashMap<SessionId, Revocable>,
     /// A lower bound for the expiry of all connections' certificates, in seconds since 1970.
     next_expiry: i64,
 }
@@ -34,17 +31,20 @@ impl Replica {
         }
         let expiry = key.expiry().unwrap_or(i64::MAX);
         self.revocation.next_expiry = self.revocation.next_expiry.min(expiry);
-        self.revocation.keys.insert(session_id, key);
+        self.database
+            .keys
+            .lock()
+            .insert(session_id, UsedKey { key, address: connection.peer.ip() });
     }
 
     fn close_expired_connections(&mut self) {
         let now = self.now.wall_ms / 1000;
-        let Revocation { keys, next_expiry, .. } = &mut self.revocation;
+        let next_expiry = &mut self.revocation.next_expiry;
         if now <= *next_expiry {
             return;
         }
         *next_expiry = i64::MAX;
-        for (session_id, key) in keys.iter() {
+        for (session_id, UsedKey { key, .. }) in &*self.database.keys.lock() {
             let Some(expiry) = key.expiry() else { continue };
             if now <= expiry {
                 *next_expiry = expiry.min(*next_expiry);
@@ -61,7 +61,7 @@ impl Replica {
         let Some(version) = self.database.copy_revoked_keys(self.revocation.copied) else { return };
         self.revocation.copied = Some(version);
         let Some(revoked) = self.database.revoked.get() else { return };
-        for (session_id, key) in &self.revocation.keys {
+        for (session_id, UsedKey { key, .. }) in &*self.database.keys.lock() {
             // Without its entry, the requests that it has already queued are dropped.
             if revoked.contains(key)
                 && let Some(connection) = self.by_session.get(session_id)

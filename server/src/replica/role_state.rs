@@ -229,7 +229,7 @@ impl Replica {
         let (tree, local) = (self.database.tree.read(), &self.local);
         let is_open = |id| tree.session_timeout_ms(id).is_some() || local.contains(id);
         self.session_addresses.retain(is_open);
-        self.revocation.keys.retain(|id, _| is_open(*id));
+        self.database.keys.lock().retain(|id, _| is_open(*id));
     }
 
     /// Rejects all pending and new writes until [`start_serving`](Self::start_serving), because the

@@ -397,7 +397,7 @@ impl Replica {
         self.sessions.remove(session_id);
         self.local.remove(session_id);
         self.session_addresses.remove(session_id);
-        self.revocation.keys.remove(&session_id);
+        self.database.keys.lock().remove(&session_id);
         self.role_state.identities.remove(session_id);
         if let Some(connection) = self.by_session.remove(&session_id) {
             connection.outbox().close();

@@ -1,5 +1,7 @@
 //! The replicated tree of a running replica with the watches of its clients, and their locks.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 
@@ -8,13 +10,14 @@ use znodefs_core::WatchManager;
 use znodefs_core::tree::{CONFIG_PATH, DataTree, TreeRestorer};
 use znodefs_wire::membership::{Member, parse_members};
 use znodefs_wire::role::REVOKED_PATH;
-use znodefs_wire::{Zxid, path};
+use znodefs_wire::role::revocation::Revocable;
+use znodefs_wire::{SessionId, Zxid, path};
 
 use super::fan_out::FanOut;
 use crate::persistence::{Storage, StorageError};
 use crate::security::revoked::RevokedKeys;
 
-/// The replicated tree and its watches. Lock order: tree, watches, then one outbox.
+/// The replicated tree and its watches. Lock order: tree, watches or keys, then one outbox.
 #[derive(Debug)]
 pub struct Database {
     /// Written only by the core thread; read by every connection's task.
@@ -28,6 +31,15 @@ pub struct Database {
     pub(crate) fan_out: FanOut,
     /// A copy of the tree's list of revoked keys; set only with `ssl.roles`.
     pub(crate) revoked: OnceLock<RevokedKeys>,
+    /// The key of each open session that was last connected here. Written only by the core thread.
+    pub(crate) keys: Mutex<BTreeMap<SessionId, UsedKey>>,
+}
+
+/// The key and the address of a session's last connection.
+#[derive(Debug)]
+pub(crate) struct UsedKey {
+    pub key: Revocable,
+    pub address: IpAddr,
 }
 
 impl Database {
@@ -40,6 +52,7 @@ impl Database {
             replacements: AtomicU64::new(0),
             fan_out: FanOut::default(),
             revoked: OnceLock::new(),
+            keys: Mutex::default(),
         }
     }
 

@@ -69,6 +69,16 @@ impl Revocable {
         self.expiry
     }
 
+    /// Returns the subject.
+    pub fn subject(&self) -> &str {
+        &self.subject
+    }
+
+    /// Returns the issuer.
+    pub fn issuer(&self) -> Option<&str> {
+        self.issuer.as_deref()
+    }
+
     /// Returns the generation.
     pub fn generation(&self) -> u64 {
         self.generation

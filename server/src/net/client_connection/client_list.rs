@@ -1,9 +1,12 @@
-//! Lists this replica's [`clients`] for a superuser. A page needs the outboxes of other connections,
-//! so the asking connection's task builds it while it holds no lock. The core thread has no part in it.
+//! Lists this replica's [`clients`] and [`key_sessions`] for a superuser. A page needs the outboxes of
+//! other connections, so the asking connection's task builds it while it holds no lock. The core
+//! thread has no part in it.
 
 use bytes::BytesMut;
 use znodefs_wire::path::clients::{self, Entry, Page};
-use znodefs_wire::{Encode, ErrorCode};
+use znodefs_wire::path::key_sessions::{self, KeySession, KeySessions};
+use znodefs_wire::role::revocation::Revoked;
+use znodefs_wire::{Encode, ErrorCode, SessionId};
 
 use super::{ClientConnection, reserved_path};
 use crate::replica::local_request::watcher;
@@ -15,21 +18,40 @@ use crate::shared::connection::{Connection, ConnectionId, Phase, RawRequest};
 const PAGE_LENGTH: usize = 1000;
 const SUBJECT_LENGTH_MAX: usize = 200;
 
-/// Returns the cursor if the request asks for a page.
-pub(super) fn cursor(request: &RawRequest) -> Option<u64> {
-    clients::parse(reserved_path(request, clients::PREFIX)?)
+/// The ticks by which the expiry of a session can be late: its replica reports the last packet, and
+/// the leader rounds the deadline up.
+const EXPIRY_DELAY_TICKS: u32 = 2;
+
+/// The list that a request asks for.
+pub(super) enum Query {
+    Page { cursor: u64 },
+    KeySessions { entry: String },
+}
+
+pub(super) fn query(request: &RawRequest) -> Option<Query> {
+    if let Some(path) = reserved_path(request, clients::PREFIX) {
+        return clients::parse(path).map(|cursor| Query::Page { cursor });
+    }
+    let entry = reserved_path(request, key_sessions::PREFIX)?.strip_prefix(key_sessions::PREFIX)?;
+    Some(Query::KeySessions { entry: entry.into() })
 }
 
 impl ClientConnection {
-    /// Answers the next request if it asks for a page.
+    /// Answers the next request if it asks for a list.
     pub(super) fn answer_client_list(&self) {
-        let asked = |(request, _): (&RawRequest, _)| Some((cursor(request)?, request.clone()));
-        let Some((cursor, request)) = self.connection.outbox().front_local().and_then(asked) else {
+        let asked = |(request, _): (&RawRequest, _)| Some((query(request)?, request.clone()));
+        let Some((query, request)) = self.connection.outbox().front_local().and_then(asked) else {
             return;
         };
         let data = request.rights.may_inspect(self.shared.config.skip_acl).then(|| {
             let mut data = BytesMut::new();
-            page(&self.shared, cursor).encode(&mut data);
+            match query {
+                Query::Page { cursor } => page(&self.shared, cursor).encode(&mut data),
+                Query::KeySessions { entry } => {
+                    let asker = self.connection.outbox().session_id;
+                    barred_by(&self.shared, &entry, asker).encode(&mut data);
+                }
+            }
             Some(data.freeze())
         });
         self.answer_with(&request, data.ok_or(ErrorCode::NoAuth));
@@ -57,4 +79,18 @@ fn entry(shared: &SharedState, connection: &Connection) -> Option<Entry> {
     let ephemerals = shared.database.tree.read().session_ephemerals_count(session) as u64;
     let address = connection.peer.to_string();
     Some(Entry { session, address, subject, requests, watches, ephemerals })
+}
+
+fn barred_by(shared: &SharedState, entry: &str, asker: SessionId) -> KeySessions {
+    let keys = shared.database.keys.lock();
+    let mut revoked = Revoked::default();
+    revoked.insert(entry, keys.get(&asker).and_then(|used| used.key.issuer()));
+    let barred = keys.iter().filter(|(_, used)| revoked.bars(&used.key));
+    let sessions = barred.take(PAGE_LENGTH).map(|(id, used)| KeySession {
+        id: *id,
+        subject: used.key.subject().chars().take(SUBJECT_LENGTH_MAX).collect(),
+        address: used.address.to_string(),
+    });
+    let expiry = shared.config.session_timeout_max + shared.config.tick * EXPIRY_DELAY_TICKS;
+    KeySessions { expiry_ms_max: expiry.as_millis() as u64, sessions: sessions.collect() }
 }

@@ -169,7 +169,7 @@ impl Replica {
         }
         if is_move(txn) && !self.by_session.contains_key(&txn.session_id) {
             // The session may have a new key now.
-            self.revocation.keys.remove(&txn.session_id);
+            self.database.keys.lock().remove(&txn.session_id);
         }
     }
 

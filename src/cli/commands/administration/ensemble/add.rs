@@ -225,7 +225,7 @@ impl AddCommand {
         directory.save()?;
         say(format!("{name} votes. All bundles list the new members: repeat 'join' on each host"))?;
         match &self.replace {
-            Some(old) => revoke(directory, &given, old).await,
+            Some(old) => revoke(directory, &given, old).await?.await_end_of_sessions().await,
             None => Ok(()),
         }
     }

@@ -1,5 +1,7 @@
 //! `znode ensemble revoke`: revokes all keys of a host.
 
+mod sessions;
+
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -10,7 +12,7 @@ use znodefs_wire::{Acl, CreateMode, ErrorCode, Permissions, path};
 
 use super::administrator::{read_members, say, warn_of_unlisted};
 use super::replicas::Replicas;
-use crate::cli::connector::{Connector, Given, without_chroot};
+use crate::cli::connector::{Connector, Given, Settings, without_chroot};
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
@@ -21,12 +23,16 @@ use crate::cli::tree::pipeline;
 /// Attempts to create a znode while the connection keeps failing.
 const ATTEMPTS: usize = 3;
 
-/// Cut a host off, end its sessions and free its locks
+/// Cut a host off, and wait until its locks are free
 ///
 /// Revokes all keys that were ever issued for this name, including those that DIR does not list.
 /// You can add the name again later. The command needs a quorum, and refuses to revoke a voting
 /// replica or the last administrator. It connects as the administrator in DIR; --servers adds
 /// addresses to try.
+///
+/// The replicas reject the keys at once. The host's sessions end after their timeout, so that its jobs
+/// stop before others get their locks. The command waits for that, for about the longest session
+/// timeout that the replicas allow, and then warns of any session that is left.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  znode ensemble revoke prod web2")]
 pub struct RevokeCommand {
@@ -45,40 +51,73 @@ pub struct RevokeCommand {
 impl RevokeCommand {
     pub async fn run(self, given: Given) -> Result<(), Failure> {
         let mut directory = Directory::open(&self.directory)?;
-        if let Some(name) = &self.host {
+        let published = if let Some(name) = &self.host {
             let is_listed = directory.roster.named(name).is_ok();
-            revoke(&mut directory, &given, name).await?;
+            let published = revoke(&mut directory, &given, name).await?;
             if !is_listed {
                 print_message(&format!(
                     "warning: the directory does not list {name}, so check the spelling; all keys of \
                      that name are barred"
                 ));
             }
+            published
         } else {
-            publish(&mut directory, &given, None).await?;
+            let published = publish(&mut directory, &given, None).await?;
             say("the ensemble has all revocations")?;
-        }
+            published
+        };
         warn_of_unlisted(&directory);
+        // Other commands need not wait too.
+        drop(directory);
+        published.await_end_of_sessions().await
+    }
+}
+
+/// Entries that the ensemble has just added to its revocations.
+#[must_use]
+pub struct Published {
+    settings: Settings,
+    entries: Vec<String>,
+}
+
+impl Published {
+    /// Waits until each replica rejects the keys, and until their sessions have ended. A member that
+    /// is down gets the revocations before it serves again.
+    pub async fn await_end_of_sessions(self) -> Result<(), Failure> {
+        let wait = async |replicas: &Replicas| sessions::await_end(replicas, &self.entries).await;
+        // The revocations are committed, whether or not the replicas answer now.
+        if let Err(Failure::Failed(reason)) = with_replicas(&self.settings, wait).await {
+            print_message(&format!("warning: cannot wait for the key's sessions: {reason}"));
+        }
         Ok(())
     }
+}
+
+async fn with_replicas<T>(
+    settings: &Settings,
+    work: impl AsyncFnOnce(&Replicas) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let servers = without_chroot(settings.connector().servers);
+    Replicas::with(&Connector { servers: &servers, ..settings.connector() }, work).await
 }
 
 pub async fn revoke(
     directory: &mut Directory,
     given: &Given,
     name: &HostName,
-) -> Result<(), Failure> {
+) -> Result<Published, Failure> {
     let acted_as = directory.roster.administrator()?.identity.name.clone();
     // Another administrator must revoke this one.
     directory.roster.revoke(name, machine::now());
     let failed =
         |failure: Failure| Failure::failed(format!("cannot revoke {name}: {}", failure.message()));
-    publish(directory, given, Some(name)).await.map_err(failed)?;
+    let published = publish(directory, given, Some(name)).await.map_err(failed)?;
     if acted_as == *name {
         let next = &directory.roster.administrator()?.identity.name;
         print_message(&format!("the directory now acts as {next}"));
     }
-    say(format!("revoked {name}"))
+    say(format!("revoked {name}"))?;
+    Ok(published)
 }
 
 /// Sends the revocations to the ensemble, and only then saves the host list, so that it never shows
@@ -87,30 +126,20 @@ async fn publish(
     directory: &mut Directory,
     given: &Given,
     name: Option<&HostName>,
-) -> Result<(), Failure> {
+) -> Result<Published, Failure> {
     let settings = given.only(&directory.save_client_config()?)?;
     let send = async |client: &Client| send(client, &mut directory.roster, name).await;
-    settings.connector().with_root_session(send).await?;
+    let entries = settings.connector().with_root_session(send).await?;
     directory.save()?;
-    let servers = without_chroot(settings.connector().servers);
-    let confirm = async |replicas: &Replicas| {
-        for replica in replicas.serving.values() {
-            // A member that is down gets the revocations before it serves again.
-            let _ = replica.client.sync("/").await;
-        }
-        Ok(())
-    };
-    let connector = Connector { servers: &servers, ..settings.connector() };
-    // The revocations are committed, whether or not each member confirms them.
-    let _ = Replicas::with(&connector, confirm).await;
-    Ok(())
+    Ok(Published { settings, entries })
 }
 
+/// Returns the entries that the ensemble lacked.
 async fn send(
     client: &Client,
     roster: &mut Roster,
     name: Option<&HostName>,
-) -> Result<(), Failure> {
+) -> Result<Vec<String>, Failure> {
     let now = machine::now();
     roster.set_members(read_members(client).await?, now);
     check_voters(roster, name)?;
@@ -127,11 +156,13 @@ async fn send(
             roster.revoke(name, now);
         }
     }
+    let mut created = Vec::new();
     for (entry, name) in roster.revocations().filter(|(entry, _)| !known.contains(entry)) {
         let data = entry_data(name, &issuer);
         create(client, &path::join(REVOKED_PATH, &entry), Some(data.into())).await?;
+        created.push(entry);
     }
-    Ok(())
+    Ok(created)
 }
 
 /// Returns the ensemble's revocations that apply to an issuer, and those of other authorities.

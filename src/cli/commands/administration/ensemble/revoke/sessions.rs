@@ -1,0 +1,113 @@
+//! Asks the replicas which sessions a revocation concerns, and waits until these have ended.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use znodefs_client::{Error, Operations};
+use znodefs_wire::path::key_sessions::{self, KeySession, KeySessions};
+use znodefs_wire::{ErrorCode, SessionId};
+
+use super::super::administrator::say;
+use super::super::replicas::{Replica, Replicas};
+use crate::cli::failure::{Failure, print_message};
+use crate::cli::output::printable;
+use crate::cli::tree::pipeline;
+
+const POLL_PAUSE: Duration = Duration::from_millis(200);
+
+/// The open sessions whose last key is barred by some entries of the revocation list.
+#[derive(Default)]
+pub(super) struct Sessions {
+    /// Each with the entry that bars its key.
+    found: BTreeMap<SessionId, (String, KeySession)>,
+    /// The members that have not answered, each with the reason.
+    pub unknown: Vec<String>,
+    expiry_max: Duration,
+}
+
+impl Sessions {
+    pub(super) async fn ask(replicas: &Replicas, entries: &[String]) -> Sessions {
+        let absent = replicas.members.iter().map(|member| member.server_id);
+        let absent = absent.filter(|id| !replicas.serving.contains_key(id));
+        let unknown = absent.map(|id| replicas.describe_missing(id)).collect();
+        let mut sessions = Sessions { unknown, ..Sessions::default() };
+        for replica in replicas.serving.values() {
+            if let Err(reason) = sessions.add(replica, entries).await {
+                sessions.unknown.push(format!("{replica}: {reason}"));
+            }
+        }
+        sessions
+    }
+
+    async fn add(&mut self, replica: &Replica, entries: &[String]) -> Result<(), String> {
+        let reason = |error: Error| match error.code() {
+            Some(ErrorCode::NoNode) => "it runs an earlier release".to_string(),
+            _ => error.to_string(),
+        };
+        // Afterwards, the replica has applied the revocations, and knows which sessions have moved.
+        replica.client.sync("/").await.map_err(reason)?;
+        let read = |entry: &String| replica.client.get_data(&key_sessions::path(entry), false);
+        pipeline(entries.to_vec(), read, |entry, reply| {
+            let (data, _) = reply.map_err(reason)?;
+            let listed = KeySessions::decode(&data.unwrap_or_default())
+                .map_err(|error| format!("malformed reply: {error}"))?;
+            self.expiry_max = self.expiry_max.max(Duration::from_millis(listed.expiry_ms_max));
+            let sessions = listed.sessions.into_iter();
+            self.found.extend(sessions.map(|session| (session.id, (entry.clone(), session))));
+            Ok(())
+        })
+        .await
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.found.is_empty()
+    }
+
+    /// Describes each session.
+    pub(super) fn lines(&self) -> impl Iterator<Item = String> {
+        self.found.values().map(|(_, KeySession { id, subject, address })| {
+            let line = format!("{} at {address}, session {id}", subject.trim_start_matches("CN="));
+            printable(&line).to_string()
+        })
+    }
+
+    fn entries(&self) -> Vec<String> {
+        let mut entries: Vec<_> = self.found.values().map(|(entry, _)| entry.clone()).collect();
+        entries.sort();
+        entries.dedup();
+        entries
+    }
+}
+
+/// Names the sessions that published entries have cut off, and waits until they have ended or have
+/// been resumed with a valid key.
+pub(super) async fn await_end(replicas: &Replicas, entries: &[String]) -> Result<(), Failure> {
+    let mut left = Sessions::ask(replicas, entries).await;
+    if !left.is_empty() {
+        say("the replicas reject the key, and have cut off:")?;
+        left.lines().try_for_each(|line| say(format!("  {line}")))?;
+        say("waiting for these sessions to expire")?;
+        let (entries, limit, unknown) = (left.entries(), left.expiry_max, left.unknown.len());
+        let ended = timeout(limit, async {
+            while !left.is_empty() {
+                sleep(POLL_PAUSE).await;
+                let now = Sessions::ask(replicas, &entries).await;
+                // A replica that has stopped answering may still have its sessions.
+                if now.unknown.len() <= unknown {
+                    left = now;
+                }
+            }
+        });
+        if ended.await.is_ok() {
+            say("no session of the key is left")?;
+        }
+    }
+    for line in left.lines() {
+        print_message(&format!("warning: this session may still hold locks: {line}"));
+    }
+    for member in &left.unknown {
+        print_message(&format!("warning: cannot wait for the key's sessions on {member}"));
+    }
+    Ok(())
+}
