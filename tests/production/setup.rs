@@ -8,6 +8,7 @@ mod guide;
 mod machines;
 mod old_directory;
 mod revocation;
+mod rotation;
 mod running;
 mod secrets;
 mod status;

@@ -1,4 +1,4 @@
-//! Notices that the host's certificate has another subject, role or groups, as after `join`.
+//! Notices that the host's certificate has another key, subject, role or groups, as after `join`.
 //!
 //! The servers authorize a connection by the certificate of its handshake, so the mirror must then
 //! reconnect. A certificate that is only renewed needs no reconnection.
@@ -12,7 +12,7 @@ use notify::{RecommendedWatcher, RecursiveMode, Watcher};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 use znodefs_client::credential::Credential;
-use znodefs_client::tls::ClientTls;
+use znodefs_client::tls::{ClientTls, key_id};
 use znodefs_common::connection::identities;
 use znodefs_file_view::permission::ProvedIdentities;
 
@@ -24,8 +24,8 @@ use crate::cli::failure::Failure;
 /// changes that other machines make.
 const POLL_PAUSE: Duration = Duration::from_secs(30);
 
-/// The identities in ACLs, and the subject of the certificate.
-type Names = (Vec<(String, String)>, Option<String>);
+/// The identities in ACLs, the subject of the certificate, and the ID of its key.
+type Names = (Vec<(String, String)>, Option<String>, Option<String>);
 
 pub(super) struct Identity {
     credentials: Vec<Credential>,
@@ -64,7 +64,7 @@ impl Identity {
     }
 
     pub(super) fn proved(&self) -> ProvedIdentities {
-        let (identities, subject) = self.adopted.clone();
+        let (identities, subject, _) = self.adopted.clone();
         ProvedIdentities::new(identities).with_certificate(subject)
     }
 
@@ -75,7 +75,9 @@ impl Identity {
         let stamp = digest(stats.collect::<Vec<_>>());
         if self.stamp.replace(stamp) != Some(stamp) {
             let tls = self.tls.as_ref();
-            self.installed = (identities(&self.credentials, tls), tls.and_then(ClientTls::subject));
+            let key = tls.and_then(|tls| key_id(tls.certificates().first()?));
+            self.installed =
+                (identities(&self.credentials, tls), tls.and_then(ClientTls::subject), key);
         }
         self.installed != self.adopted
     }

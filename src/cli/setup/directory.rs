@@ -12,6 +12,7 @@ use znodefs_wire::role::rule::Group;
 use super::authority::{Authority, Claims};
 use super::files::{self, PRIVATE, cannot};
 use super::host_name::HostName;
+use super::machine;
 use super::roster::Roster;
 use super::settings::{self, AUTHORITY_FILE, CLIENT_FILE, IDENTITY_FILE};
 use crate::cli::failure::Failure;
@@ -81,6 +82,20 @@ impl Directory {
         self.roster.add(self.authority.issue(claims, validity)?)
     }
 
+    /// Gives a host that is not a replica a new key. Its other keys stay valid.
+    pub fn issue_new_key(
+        &mut self,
+        name: &HostName,
+        role: Role,
+        groups: &[Group],
+        validity: Range<i64>,
+    ) -> Result<(), Failure> {
+        let generation = self.roster.generation_of_new_key(name, machine::now());
+        let claims = Claims { name, role, groups, aliases: &[], generation };
+        self.roster.add_key(self.authority.issue(claims, validity)?);
+        Ok(())
+    }
+
     /// Writes the roster first, so that no bundle has a key that cannot be revoked.
     pub fn save(&mut self) -> Result<(), Failure> {
         self.roster.certify_mounts(&self.authority)?;
@@ -90,11 +105,13 @@ impl Directory {
             self.write(SERVICES_FILE, &(format_json(&services) + "\n"))?;
         }
         let authority = self.authority.certificate_pem()?;
-        for host in &self.roster.hosts {
+        for host in self.roster.admitted() {
+            let bundle = self.roster.bundle(host, &authority).encode();
+            files::write(&self.bundle_path(&host.identity.name), &bundle, PRIVATE, None)?;
+        }
+        for host in self.roster.hosts.iter().filter(|host| host.revoked_at.is_some()) {
             let path = self.bundle_path(&host.identity.name);
-            if host.revoked_at.is_none() {
-                files::write(&path, &self.roster.bundle(host, &authority).encode(), PRIVATE, None)?;
-            } else if self.roster.find_admitted(&host.identity.name).is_none() && path.exists() {
+            if self.roster.find_admitted(&host.identity.name).is_none() && path.exists() {
                 files::remove(&path)?;
             }
         }
@@ -134,9 +151,8 @@ pub fn roster_beside(file: &Path) -> Option<Roster> {
 /// Returns the hosts and services that should have a mount, from the host list in the same directory
 /// as `certificate`; none if there is no list.
 pub fn clients_beside(certificate: Option<&Path>) -> Vec<String> {
-    let hosts = certificate.and_then(roster_beside).into_iter().flat_map(|roster| roster.hosts);
-    let clients =
-        hosts.filter(|host| host.revoked_at.is_none() && !host.identity.role.is_superuser());
+    let Some(roster) = certificate.and_then(roster_beside) else { return Vec::new() };
+    let clients = roster.admitted().filter(|host| !host.identity.role.is_superuser());
     let clients = clients.filter(|host| !host.identity.is_temporary());
     clients.map(|host| host.identity.name.to_string()).collect()
 }

@@ -125,6 +125,11 @@ impl Installation<'_> {
         self.etc.join(CLIENT_FILE)
     }
 
+    /// Returns the key that was installed before this bundle.
+    pub fn old_identity(&self) -> Option<&Identity> {
+        self.installed.identity.as_ref()
+    }
+
     pub fn replica_file(&self) -> PathBuf {
         self.etc.join(REPLICA_FILE)
     }
@@ -243,14 +248,14 @@ impl Installation<'_> {
     }
 
     /// Writes the files. `owner` gets the key and the data. Returns whether running mounts must be
-    /// reloaded: they pick up a renewed certificate by themselves, but not other servers, names,
+    /// reloaded: they pick up a renewed certificate by themselves, but not other servers, keys,
     /// roles or groups.
     pub fn write(&self, owner: Option<&User>) -> Result<bool, Failure> {
         let Bundle { identity, members, client_port, server_id, .. } = self.bundle;
         let old = self.installed.identity.as_ref();
         let changes_role = old.is_some_and(|old| old.role != identity.role);
         let changes_claims =
-            old.is_some_and(|old| old.groups != identity.groups || old.name != identity.name);
+            old.is_some_and(|old| old.groups != identity.groups || old.key_id != identity.key_id);
         files::create_directory(&self.etc, 0o755)?;
         self.mark(&self.etc, None)?;
         let identity_file = self.etc.join(IDENTITY_FILE);
@@ -317,6 +322,13 @@ impl Installation<'_> {
         let mut mounts = machine::mountpoints();
         mounts.retain(uses_files);
         mounts
+    }
+
+    /// Returns the directory of the tree that one of the [`mounts`](Self::mounts) shows.
+    pub fn subtree_of(&self, mountpoint: &str) -> String {
+        let text = files::read_lossy(&self.mount_file(&machine::unit_instance(mountpoint)));
+        let text = text.ok().flatten().unwrap_or_default();
+        settings::chroot_in(Some(settings::mount_options(&text))).unwrap_or("/").into()
     }
 
     /// Returns those of the [`mounts`](Self::mounts) that have no server.

@@ -1,8 +1,13 @@
 //! The hosts of an ensemble, and the rules for adding and revoking them. No I/O.
+//!
+//! While its key is replaced, a host has several entries that are not revoked, and the one with the
+//! highest generation is its current key. Nothing else records that, since an earlier release drops the
+//! fields that it does not know, and every `revoke` publishes all of `generations`.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, Serializer};
+use znodefs_client::tls::BACKDATING;
 use znodefs_wire::membership::{Member, MemberRole, ServerId};
 use znodefs_wire::role::Role;
 use znodefs_wire::role::revocation::{Revoked, subject_entry};
@@ -13,6 +18,10 @@ use super::host_name::HostName;
 use crate::cli::failure::Failure;
 
 const FORMAT: u32 = 1;
+
+/// The generations that a revocation skips. They cover the new keys that another copy of the directory
+/// has issued, whatever the clocks show.
+const GENERATIONS_SKIPPED: u64 = 100;
 
 /// The ports of every replica.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, clap::Args)]
@@ -65,8 +74,7 @@ pub struct Roster {
     pub ports: Ports,
     /// As the ensemble last reported them.
     pub members: Members,
-    /// Oldest first, and services after all others. Of those with one name, all but the one with the
-    /// highest generation are revoked.
+    /// Oldest first, and services after all others.
     #[serde(serialize_with = "without_services")]
     pub hosts: Vec<Host>,
     /// Increases with each change of `members`, to at least the current time in seconds since 1970.
@@ -130,21 +138,43 @@ impl Roster {
         Ok(())
     }
 
-    /// Returns the hosts that are not revoked.
+    /// Returns the hosts that are not revoked, each with its current key.
     pub fn admitted(&self) -> impl Iterator<Item = &Host> {
-        self.hosts.iter().filter(|host| host.revoked_at.is_none())
+        let valid = || self.hosts.iter().filter(|host| host.revoked_at.is_none());
+        let mut newest = BTreeMap::new();
+        for Host { identity, .. } in valid() {
+            let known = newest.entry(identity.name.as_str()).or_insert(0);
+            *known = identity.generation.max(*known);
+        }
+        valid().filter(move |host| newest[host.identity.name.as_str()] == host.identity.generation)
+    }
+
+    /// Returns the keys of a host that are not revoked.
+    pub fn keys_of(&self, name: &HostName) -> Vec<&Host> {
+        let named = self.hosts.iter().filter(|host| host.identity.name == *name);
+        named.filter(|host| host.revoked_at.is_none()).collect()
     }
 
     pub fn find_admitted(&self, name: &HostName) -> Option<&Host> {
-        self.admitted().find(|host| host.identity.name == *name)
+        self.keys_of(name).into_iter().max_by_key(|host| host.identity.generation)
     }
 
-    /// Returns the latest host of this name, which may be revoked.
+    /// Returns whether the host of this key has a newer one that is not revoked.
+    pub fn has_newer_key(&self, host: &Host) -> bool {
+        let current = self.find_admitted(&host.identity.name);
+        current.is_some_and(|current| current.identity.generation > host.identity.generation)
+    }
+
+    /// Returns the host of this name with its current key, or else with the latest revoked one.
     pub fn named(&mut self, name: &HostName) -> Result<&mut Host, Failure> {
         let hosts = self.hosts.iter_mut().filter(|host| host.identity.name == *name);
-        hosts.max_by_key(|host| host.identity.generation).ok_or_else(|| {
-            Failure::failed(format!("unknown host '{name}' ('znode ensemble hosts' lists them)"))
-        })
+        hosts.max_by_key(|host| (host.revoked_at.is_none(), host.identity.generation)).ok_or_else(
+            || {
+                Failure::failed(format!(
+                    "unknown host '{name}' ('znode ensemble hosts' lists them)"
+                ))
+            },
+        )
     }
 
     /// Returns the first administrator that is not revoked. `znode ensemble` connects with its
@@ -173,8 +203,28 @@ impl Roster {
             host.revoked_at.get_or_insert(now);
             generation = generation.max(host.identity.generation);
         }
-        let next = generation.saturating_add(1).max(now.unsigned_abs().saturating_mul(1000));
-        self.generations.insert(name.subject(), next);
+        let next = generation.saturating_add(GENERATIONS_SKIPPED);
+        self.generations.insert(name.subject(), next.max(now.unsigned_abs().saturating_mul(1000)));
+    }
+
+    /// Returns the generation of a key that replaces those of a host. It follows the clock, to be above
+    /// the keys that a restored directory has forgotten. It lags by as much as clocks may differ, to be
+    /// below a revocation by a directory that does not know the key.
+    pub fn generation_of_new_key(&self, name: &HostName, now: i64) -> u64 {
+        let known = self.hosts.iter().filter(|host| host.identity.name == *name);
+        let known =
+            known.map(|host| host.identity.generation).fold(self.generation(name), u64::max);
+        known.saturating_add(1).max((now - BACKDATING).max(0).unsigned_abs().saturating_mul(1000))
+    }
+
+    /// Adds a key with the [next generation](Self::generation_of_new_key) beside those of a host.
+    pub fn add_key(&mut self, identity: Identity) {
+        self.hosts.push(Host { identity, server_id: None, revoked_at: None, for_mounts: None });
+    }
+
+    /// Revokes the keys of a host below a generation.
+    pub fn revoke_below(&mut self, name: &HostName, generation: u64, now: i64) {
+        self.learn(&Revoked::from_iter([&*subject_entry(&name.subject(), generation)]), now);
     }
 
     /// Adopts the revocations of the ensemble, which another copy of the directory may have made.

@@ -28,6 +28,11 @@ pub fn mount_options(text: &str) -> &str {
     of_mount(text, "OPTIONS").map_or("rw", |options| options.trim_matches(['"', '\'']))
 }
 
+/// Returns the subtree that the options of a mount name.
+pub fn chroot_in(options: Option<&str>) -> Option<&str> {
+    options?.rsplit(',').find_map(|option| option.strip_prefix("chroot="))
+}
+
 /// Returns the options of a mount that had the `old` ones. `subtree` replaces only the `chroot=` in
 /// them. `own` and `further` replace all others, unless the mount exists and `further` is `None`.
 pub fn changed_options(
@@ -36,9 +41,6 @@ pub fn changed_options(
     subtree: Option<&str>,
     further: Option<&str>,
 ) -> String {
-    fn chroot_in(options: Option<&str>) -> Option<&str> {
-        options?.rsplit(',').find_map(|option| option.strip_prefix("chroot="))
-    }
     let subtree = subtree.or(chroot_in(further)).or(chroot_in(old));
     let all = match (old, further) {
         (Some(old), None) if subtree == chroot_in(Some(old)) => return old.into(),

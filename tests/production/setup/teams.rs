@@ -74,7 +74,10 @@ fn the_page_on_teams_works_as_printed() {
     follow(&machines, rotation);
     machines.until("admin", "znode ensemble mounts prod");
     let listed = machines.sh("admin", "znode ensemble mounts prod").ok();
-    assert!(listed.contains("billing-2 (web1)") && !listed.contains("billing-1"), "{listed}");
+    // The last release's guide gives the new key another name.
+    let name = if rotation.contains("billing-2") { "billing-2" } else { "billing-1" };
+    assert!(listed.contains(&format!("{name} (web1)")), "{listed}");
+    assert_eq!(listed.matches("billing-").count(), 1, "{listed}");
     assert_eq!(run("runner", "ci", "sync -d ~/billing; flock -n -E 7 ~/billing/lock true").code, 7);
     run("web1", "billing", "touch ~/go").ok();
     holder.wait_for("written");

@@ -16,6 +16,7 @@ use crate::cli::arguments::parse_duration;
 use crate::cli::connector::{Connector, Given, close};
 use crate::cli::ensemble_status::server_id;
 use crate::cli::failure::Failure;
+use crate::cli::output::shell_word;
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
 use crate::cli::setup::machine;
@@ -34,6 +35,9 @@ const IF_OUTDATED: &str =
 /// If DIR was restored from an older backup and lacks a member, adding that member gives it a new
 /// key, and it keeps its vote. Adding groups to an existing host does not change the expiry of its
 /// certificate, unless --valid-for is given. The host then sees only the history from that time on.
+///
+/// To replace a host's key, change its role or take a group away, use --new-key with all the options
+/// that the host should have. Install the new bundle, and then run 'znode ensemble revoke --older'.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -42,6 +46,7 @@ Examples:
 
   znode ensemble add prod db1 --group db                    see 'znode access'
   znode ensemble add prod billing-1 --service --group billing
+  znode ensemble add prod web1 --new-key --group db         make web1 a reader in the group db
 
   znode ensemble add prod zk4 --replica
   ssh root@zk4 znode ensemble join - < prod/zk4.bundle
@@ -56,7 +61,7 @@ pub struct AddCommand {
     #[arg(long, group = "role")]
     write: bool,
     /// Add the host to this group of the access rules (repeatable); to take a host out of a group,
-    /// revoke the host
+    /// use --new-key
     #[arg(long = "group", value_name = "GROUP", value_delimiter = ',')]
     groups: Vec<Group>,
     /// Issue a key for a service, which can access only what the rules grant to its groups
@@ -68,6 +73,9 @@ pub struct AddCommand {
     /// Make the host a replica
     #[arg(long, group = "role")]
     replica: bool,
+    /// Issue another key for an existing host or service; its older key stays valid until you revoke it
+    #[arg(long, conflicts_with = "replica")]
+    new_key: bool,
     /// Remove and revoke this replica when the new one gets its vote
     #[arg(long, value_name = "HOST", requires = "replica", conflicts_with_all = ["write", "admin", "service"])]
     replace: Option<HostName>,
@@ -93,6 +101,9 @@ impl AddCommand {
 
     async fn add(&self, directory: &mut Directory, given: Given) -> Result<(), Failure> {
         self.check_replace(&mut directory.roster)?;
+        if self.new_key {
+            return self.issue_new_key(directory);
+        }
         let name = &self.host;
         let Some(host) = directory.roster.find_admitted(name).cloned() else {
             return self.issue(directory);
@@ -100,7 +111,7 @@ impl AddCommand {
         let role = host.identity.role.name();
         if host.identity.role != self.role() {
             return Err(Failure::failed(format!(
-                "{name} has the role {role} (to change it, revoke the host and add it again)"
+                "{name} has the role {role} (to change it, use --new-key, or revoke the host and add it again)"
             )));
         }
         if !self.groups.is_empty() && self.groups != host.identity.groups {
@@ -112,9 +123,8 @@ impl AddCommand {
         {
             return self.give_vote(directory, given, &host).await;
         }
-        say(format!(
-            "the {role} {name} keeps its key; revoke it first for a new one. To reinstall it:"
-        ))?;
+        let remedy = if self.replica { "revoke it first" } else { "use --new-key" };
+        say(format!("the {role} {name} keeps its key; {remedy} for a new one. To reinstall it:"))?;
         say_join(directory, name)
     }
 
@@ -166,6 +176,37 @@ impl AddCommand {
         say_join(directory, &self.host)
     }
 
+    fn issue_new_key(&self, directory: &mut Directory) -> Result<(), Failure> {
+        let (name, role) = (&self.host, self.role());
+        let is_administrator = directory.roster.administrator()?.identity.name == *name;
+        let old = directory.roster.named(name)?;
+        let objection = match old.identity.role {
+            _ if old.revoked_at.is_some() => Some("it is revoked (add it without --new-key)"),
+            Role::Replica => Some("it is a replica (replace it with --replica --replace)"),
+            _ if is_administrator => Some(
+                "the directory acts as this administrator (add another one with --admin, and \
+                 revoke this one)",
+            ),
+            // The two kinds of keys are installed in different places, and stored in different files.
+            Role::Service => (!self.service).then_some("it is a service (add --service)"),
+            _ => self.service.then_some("it is a host (give the service another name)"),
+        };
+        if let Some(reason) = objection {
+            return Err(Failure::failed(format!("cannot give {name} a new key: {reason}")));
+        }
+        directory.issue_new_key(name, role, &self.groups, self.lifetime.validity())?;
+        directory.save()?;
+        let groups = match Vec::from_iter(self.groups.iter().map(Group::as_str)).join(",") {
+            groups if groups.is_empty() => "no groups".into(),
+            groups => format!("the groups {groups}"),
+        };
+        say(format!("{name} has a new key, with the role {} and {groups}.", role.name()))?;
+        say("Install its bundle, and then revoke the older key:")?;
+        say_join(directory, name)?;
+        let path = shell_word(&directory.path().to_string_lossy());
+        say(format!("  znode ensemble revoke {path} {name} --older"))
+    }
+
     /// Reissues a host's certificate with more groups. It cannot drop one, since the old
     /// certificate stays valid.
     fn add_groups(&self, directory: &mut Directory) -> Result<(), Failure> {
@@ -173,7 +214,7 @@ impl AddCommand {
         let identity = &mut directory.roster.named(name)?.identity;
         if let Some(left) = identity.groups.iter().find(|group| !self.groups.contains(group)) {
             return Err(Failure::failed(format!(
-                "{name} has the group {} (name it too; to leave it, revoke the host and add it again)",
+                "{name} has the group {} (name it too; to leave it, use --new-key)",
                 left.as_str()
             )));
         }

@@ -15,6 +15,7 @@ use crate::cli::setup::roster::{Host, Roster};
 /// List the hosts with their role, groups, expiry and revocation
 ///
 /// Works offline. The expiry is that of a host's newest bundle, whether or not it is installed.
+/// After 'add --new-key', a host has a second row with the state 'older key', until 'revoke --older'.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  znode ensemble hosts prod")]
 pub struct HostsCommand {
@@ -60,6 +61,7 @@ fn row<'a>(roster: &Roster, host: &'a Host, now: i64) -> Row<'a> {
     let state = match host.revoked_at {
         Some(_) => "revoked",
         None if identity.validity.end < now => "expired",
+        None if roster.has_newer_key(host) => "older key",
         None if host.server_id.is_some() && !roster.votes(host) => "no vote",
         None => "valid",
     };

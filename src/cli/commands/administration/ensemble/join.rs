@@ -2,6 +2,7 @@
 
 mod admission;
 mod home;
+mod locks;
 mod restore;
 
 use std::io::{self, BufRead, IsTerminal, Read};
@@ -38,8 +39,9 @@ const INPUT_LENGTH_MAX: u64 = 1 << 20;
 /// ~/.config/znodefs, and the mount lasts until it is unmounted or the machine stops.
 ///
 /// To apply a newer bundle, run the command again. It replaces the certificate and the list of
-/// servers, keeps your other settings, and restarts nothing. The command refuses an older or
-/// revoked bundle, and never replaces another ensemble's files or data.
+/// servers, keeps your other settings, and restarts nothing. If the key has changed, it reloads the
+/// mounts, which keep their locks. The command refuses an older or revoked bundle, and never replaces
+/// another ensemble's files or data.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -143,6 +145,9 @@ impl JoinCommand {
         let installation =
             Installation::check(&bundle, &place, root, installed, admission.replaces_revoked_key)?;
         admission.objection.map_or(Ok(()), Err)?;
+        if !admission.replaces_revoked_key {
+            locks::warn_of_lost_rights(&given, &bundle, &installation).await;
+        }
         match place {
             Place::Home(_) => self.install_at_home(&bundle, &installation, options, &given).await,
             _ => self.install(&bundle, &installation, options, &given).await,
@@ -158,11 +163,18 @@ impl JoinCommand {
     ) -> Result<(), Failure> {
         let outdates_mounts = installation.write(None)?;
         say_installed(bundle, installation)?;
-        let Some(mountpoint) = &self.mount else {
+        let real = self.mount.as_ref().map(|path| home::prepare(Path::new(path))).transpose()?;
+        for running in installation.mounts().iter().filter(|_| outdates_mounts) {
+            let place = Path::new(running);
+            if real.as_deref() != Some(place) {
+                let options = installation.mount_options(&unit_instance(running), None, None)?;
+                home::mount(&installation.client_file(), place, &options)?;
+            }
+        }
+        let Some((mountpoint, real)) = self.mount.as_ref().zip(real) else {
             warn_of_servers(bundle, installation, given).await;
-            return print_commands(&[], outdates_mounts);
+            return Ok(());
         };
-        let real = home::prepare(Path::new(mountpoint))?;
         let instance = unit_instance(&real.to_string_lossy());
         let options = installation.mount_options(&instance, self.path.as_deref(), options)?;
         home::mount(&installation.client_file(), &real, &options)?;
@@ -253,7 +265,7 @@ impl JoinCommand {
                 Some(_) => installation.mounts().iter().map(unit).collect(),
                 None => vec!["znode-mount@*.service".into()],
             };
-            units.iter().try_for_each(|unit| systemctl(&["try-reload-or-restart", unit]))?;
+            Failure::last_of(units.iter().filter_map(|unit| reload(unit).err()))?;
         }
         for Service { unit, needs_quorum, .. } in services {
             if *needs_quorum && is_replica && !serves(installation, given).await {
@@ -346,6 +358,18 @@ impl Service {
             needs_quorum: true,
         }
     }
+}
+
+/// Reloads a unit. Its error names the command, since a repeated `join` finds nothing changed.
+fn reload(unit: &str) -> Result<(), Failure> {
+    systemctl(&["try-reload-or-restart", unit]).map_err(|failure| {
+        Failure::failed(format!(
+            "{}; the bundle is installed (remove the cause that the unit's log names, and run \
+             systemctl reload {})",
+            failure.message(),
+            shell_word(unit)
+        ))
+    })
 }
 
 /// Reads through the end line of a bundle, and leaves the rest of the input. A read error yields a

@@ -1,4 +1,4 @@
-//! `znode ensemble revoke`: revokes all keys of a host.
+//! `znode ensemble revoke`: revokes all keys of a host, or all but its newest.
 
 mod sessions;
 
@@ -34,7 +34,10 @@ const ATTEMPTS: usize = 3;
 /// stop before others get their locks. The command waits for that, for about the longest session
 /// timeout that the replicas allow, and then warns of any session that is left.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  znode ensemble revoke prod web2")]
+#[command(after_help = "\
+Examples:
+  znode ensemble revoke prod web2
+  znode ensemble revoke prod web1 --older      after 'add --new-key' and 'join'")]
 pub struct RevokeCommand {
     /// Directory of 'znode ensemble init'
     #[arg(value_name = "DIR")]
@@ -46,12 +49,26 @@ pub struct RevokeCommand {
     /// the members in DIR. Use this after either was restored from an older backup
     #[arg(long, conflicts_with = "host")]
     again: bool,
+    /// Keep the host's newest key, and revoke the others. Fails if a session still uses one
+    #[arg(long, requires = "host", conflicts_with = "again")]
+    older: bool,
+    /// Revoke the older keys although sessions may still use them
+    #[arg(long, requires = "older")]
+    force: bool,
 }
 
 impl RevokeCommand {
     pub async fn run(self, given: Given) -> Result<(), Failure> {
         let mut directory = Directory::open(&self.directory)?;
-        let published = if let Some(name) = &self.host {
+        let published = if let Some(name) = self.host.as_ref().filter(|_| self.older) {
+            let revoked = revoke_older(&mut directory, &given, name, self.force).await;
+            let published = revoked.map_err(|failure| {
+                let reason = failure.message();
+                Failure::failed(format!("cannot revoke the older key of {name}: {reason}"))
+            })?;
+            say(format!("revoked the older key of {name}"))?;
+            published
+        } else if let Some(name) = &self.host {
             let is_listed = directory.roster.named(name).is_ok();
             let published = revoke(&mut directory, &given, name).await?;
             if !is_listed {
@@ -118,6 +135,29 @@ pub async fn revoke(
     }
     say(format!("revoked {name}"))?;
     Ok(published)
+}
+
+async fn revoke_older(
+    directory: &mut Directory,
+    given: &Given,
+    name: &HostName,
+    force: bool,
+) -> Result<Published, Failure> {
+    let generation = directory.roster.named(name)?.identity.generation;
+    if directory.roster.keys_of(name).len() < 2 {
+        return Err(Failure::failed(
+            "the directory lists no older key that is still valid (see 'znode ensemble add \
+             --new-key')",
+        ));
+    }
+    if !force {
+        let settings = given.only(&directory.save_client_config()?)?;
+        let entries = [subject_entry(&name.subject(), generation)];
+        let check = async |replicas: &Replicas| sessions::require_none(replicas, &entries).await;
+        with_replicas(&settings, check).await?;
+    }
+    directory.roster.revoke_below(name, generation, machine::now());
+    publish(directory, given, None).await
 }
 
 /// Sends the revocations to the ensemble, and only then saves the host list, so that it never shows

@@ -99,7 +99,7 @@ pub(super) async fn require_tree(
     ))
 }
 
-fn trial_directory() -> Result<tempfile::TempDir, Failure> {
+pub(super) fn trial_directory() -> Result<tempfile::TempDir, Failure> {
     tempfile::tempdir()
         .map_err(|error| Failure::failed(format!("cannot create a temporary directory: {error}")))
 }

@@ -18,16 +18,16 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// The open sessions whose last key is barred by some entries of the revocation list.
 #[derive(Default)]
-pub(super) struct Sessions {
+struct Sessions {
     /// Each with the entry that bars its key.
     found: BTreeMap<SessionId, (String, KeySession)>,
     /// The members that have not answered, each with the reason.
-    pub unknown: Vec<String>,
+    unknown: Vec<String>,
     expiry_max: Duration,
 }
 
 impl Sessions {
-    pub(super) async fn ask(replicas: &Replicas, entries: &[String]) -> Sessions {
+    async fn ask(replicas: &Replicas, entries: &[String]) -> Sessions {
         let absent = replicas.members.iter().map(|member| member.server_id);
         let absent = absent.filter(|id| !replicas.serving.contains_key(id));
         let unknown = absent.map(|id| replicas.describe_missing(id)).collect();
@@ -60,15 +60,15 @@ impl Sessions {
         .await
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.found.is_empty()
     }
 
     /// Describes each session.
-    pub(super) fn lines(&self) -> impl Iterator<Item = String> {
+    fn lines(&self) -> impl Iterator<Item = String> {
         self.found.values().map(|(_, KeySession { id, subject, address })| {
             let line = format!("{} at {address}, session {id}", subject.trim_start_matches("CN="));
-            printable(&line).to_string()
+            printable(&line)
         })
     }
 
@@ -78,6 +78,24 @@ impl Sessions {
         entries.dedup();
         entries
     }
+}
+
+/// Fails if publishing these entries would cut a session off, or if a member cannot tell.
+pub(super) async fn require_none(replicas: &Replicas, entries: &[String]) -> Result<(), Failure> {
+    let sessions = Sessions::ask(replicas, entries).await;
+    sessions.lines().for_each(|line| print_message(&format!("uses an older key: {line}")));
+    for member in &sessions.unknown {
+        print_message(&format!("cannot list the key's sessions on {member}"));
+    }
+    let (reason, remedy) = match (sessions.is_empty(), sessions.unknown.is_empty()) {
+        (true, true) => return Ok(()),
+        (true, false) => ("sessions may still use it", "repeat this when all replicas answer"),
+        (false, _) => (
+            "it is still in use",
+            "run 'join' with the new bundle there, and restart the programs that stay connected",
+        ),
+    };
+    Err(Failure::failed(format!("{reason} ({remedy}; or add --force); nothing was changed")))
 }
 
 /// Names the sessions that published entries have cut off, and waits until they have ended or have
