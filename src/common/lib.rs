@@ -16,5 +16,6 @@ pub mod mount_request;
 pub mod own_access;
 pub mod program;
 pub mod properties;
+pub mod root_path;
 pub mod subtree;
 pub mod timestamp;

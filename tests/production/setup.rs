@@ -11,5 +11,6 @@ mod revocation;
 mod rotation;
 mod running;
 mod secrets;
+mod shared_host;
 mod status;
 mod teams;

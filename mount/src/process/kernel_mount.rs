@@ -22,11 +22,13 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use rustix::net::RecvFlags;
 use znodefs_common::program::descriptors;
+use znodefs_common::root_path::open_without_links;
 
 use super::cli::Access;
 use znodefs_common::program::mount_table::is_of_dead_mount;
 
 use crate::caller::mounts::mounts_of;
+use crate::caller::own_descriptor_path;
 
 pub(crate) const FUSE_DEVICE: &str = "/dev/fuse";
 
@@ -192,6 +194,9 @@ pub(super) fn copy_mount(path: &Path) -> io::Result<OwnedFd> {
 /// between two system calls.
 fn replace(mountpoint: &Path, dead: MountIdentity) -> Result<(), UnmountError> {
     let other = |error: io::Error| UnmountError::Other(error.to_string());
+    let parent = open_without_links(mountpoint.parent().unwrap_or(mountpoint)).map_err(other)?;
+    let name = mountpoint.file_name().unwrap_or_default();
+    let mountpoint = &*Path::new(&own_descriptor_path(&parent)).join(name);
     let copy = copy_mount(mountpoint).map_err(other)?;
     let attach = |flags| {
         let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | flags;
@@ -222,9 +227,17 @@ fn mount_directly(request: &MountRequest) -> Option<Result<OwnedFd, KernelMountE
     let mut flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     flags.set(MsFlags::MS_NOEXEC, request.no_exec);
     let kind = format!("fuse.{}", request.subtype);
+    // A user who owns a directory of the path may have put a link there since it was checked.
+    let place = match open_without_links(&request.mountpoint) {
+        Ok(place) => place,
+        Err(error) => {
+            let mountpoint = request.mountpoint.clone();
+            return Some(Err(KernelMountError::Refused { mountpoint, error }));
+        }
+    };
     let result = nix::mount::mount(
         Some(request.fsname.as_str()),
-        &request.mountpoint,
+        Path::new(&own_descriptor_path(&place)),
         Some(kind.as_str()),
         flags,
         Some(data.as_str()),

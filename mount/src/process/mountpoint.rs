@@ -17,6 +17,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{AccessFlags, ForkResult, access, fork, geteuid};
 use znodefs_common::program::mount_table::MountEntry;
+use znodefs_common::root_path::{self, RootPathError};
 
 use super::cli::{Access, Options};
 use crate::caller::mounts::mounts_at;
@@ -66,6 +67,11 @@ pub(crate) enum MountpointError {
     /// Users can only mount over directories that they own.
     #[error("mountpoint {} is not writable: use a directory that you own", .0.display())]
     NotWritable(PathBuf),
+    #[error(
+        "cannot mount for another user: {0} (choose a mountpoint whose path only root can change, \
+         such as one in /run)"
+    )]
+    Redirected(RootPathError),
     #[error("mountpoint {}: {error}", path.display())]
     Unreadable { path: PathBuf, error: io::Error },
     #[error(
@@ -87,6 +93,22 @@ pub(crate) enum MountpointError {
         "-o {option} requires the line user_allow_other in {FUSE_CONFIGURATION}, or mounting as root"
     )]
     SharingNotAllowed { option: &'static str },
+}
+
+/// Returns the only path at which root may mount for the user of `allow_user`, who must not choose the
+/// directory that the mount covers. Returns `None` for any other mount.
+pub(crate) fn trusted_path(
+    path: &Path,
+    options: &Options,
+) -> Result<Option<PathBuf>, MountpointError> {
+    if options.mount.allow_user.is_none() || !geteuid().is_root() {
+        return Ok(None);
+    }
+    match root_path::resolve(path) {
+        Ok(resolved) => Ok(Some(resolved.path)),
+        Err(RootPathError::Io(error)) => Err(access_error(path, error)),
+        Err(error) => Err(MountpointError::Redirected(error)),
+    }
 }
 
 /// Checks a mountpoint and returns its canonical path.

@@ -69,15 +69,7 @@ impl MountPlan {
     /// Checks the command line against the system. The only side effect is the creation of the log
     /// file.
     pub(crate) fn new(mut invocation: Invocation) -> Result<MountPlan, PlanError> {
-        let Invocation { mountpoint: written, options, take_over, .. } = &invocation;
-        let live_mount = if *take_over { mountpoint::live_mount(written, options) } else { None };
-        invocation.mountpoint = match &live_mount {
-            Some(live) => live.mountpoint.clone(),
-            None => {
-                mountpoint::check_system(options.access)?;
-                mountpoint::check_mountpoint(written, options)?
-            }
-        };
+        let live_mount = resolve_mountpoint(&mut invocation)?;
 
         let check_outside = |what: &'static str, path: &Path| {
             if is_inside_directory(path, &invocation.mountpoint) {
@@ -184,6 +176,26 @@ impl MountPlan {
             contexts: options.contexts.clone(),
         }
     }
+}
+
+/// Checks the mountpoint and makes it canonical. Returns the mount to take over.
+fn resolve_mountpoint(invocation: &mut Invocation) -> Result<Option<MountEntry>, MountpointError> {
+    let Invocation { mountpoint: written, options, take_over, .. } = &*invocation;
+    let trusted = mountpoint::trusted_path(written, options)?;
+    let live_mount = if *take_over { mountpoint::live_mount(written, options) } else { None };
+    let canonical = match &live_mount {
+        Some(live) => live.mountpoint.clone(),
+        None => {
+            mountpoint::check_system(options.access)?;
+            mountpoint::check_mountpoint(written, options)?
+        }
+    };
+    if let Some(path) = trusted.filter(|trusted| *trusted != canonical) {
+        let error = io::Error::other("its path has changed during the start");
+        return Err(MountpointError::Unreadable { path, error });
+    }
+    invocation.mountpoint = canonical;
+    Ok(live_mount)
 }
 
 fn is_superuser(tls: Option<&ClientTls>) -> bool {

@@ -10,6 +10,7 @@ use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{IFlags, Mode, OFlags, ioctl_getflags, ioctl_setflags, open, openat};
 use rustix::io::Errno;
 use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_change, unmount};
+use znodefs_common::root_path::open_without_links;
 
 use super::kernel_mount::copy_mount;
 use crate::caller::mounts::mounts_at;
@@ -32,8 +33,10 @@ fn open_covered(mountpoint: &Path) -> io::Result<OwnedFd> {
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     if mounts_at(mountpoint).count() < 2 {
         let (parent, name) = mountpoint.parent().zip(mountpoint.file_name()).ok_or(Errno::INVAL)?;
+        let parent = open_without_links(parent)?;
         // The copy has no mounts below it, so it shows the covered directory.
-        return Ok(openat(copy_mount(parent)?, name, flags, Mode::empty())?);
+        let copy = copy_mount(own_descriptor_path(&parent).as_ref())?;
+        return Ok(openat(copy, name, flags, Mode::empty())?);
     }
 
     // It is another mount, as in a container, and no path leads to it. So a thread removes ours in a

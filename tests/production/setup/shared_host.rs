@@ -1,0 +1,44 @@
+//! The keys of services on a host with several users.
+
+use super::guide::as_user;
+use super::machines::Machines;
+use super::running::ADMIN;
+
+/// Returns an ensemble with the service `billing`, and the host web1 with the users `billing` and
+/// `search`. Their homes are in `/srv`.
+fn shared_host() -> Option<Machines> {
+    let machines = Machines::boot(&["zk1", "web1"])?;
+    let users = "mount -t tmpfs -o mode=755 tmpfs /srv; id=64190; for user in billing search; do
+        echo $user:x:$((++id)):100::/srv/$user:/bin/sh >> /etc/passwd; install -d -o $id /srv/$user; done";
+    machines.sh("web1", users).ok();
+    let ensemble = format!(
+        "znode ensemble init prod zk1; ssh zk1 znode ensemble join - < prod/zk1.bundle
+        znode ensemble add prod billing --service --group billing
+        {ADMIN} --connect-timeout 30s access /billing --write billing"
+    );
+    machines.sh("admin", &ensemble).ok();
+    Some(machines)
+}
+
+/// Returns the command that installs the service's bundle on web1.
+fn join(arguments: &str) -> String {
+    format!("ssh web1 znode ensemble join {arguments} - < prod/billing.bundle")
+}
+
+/// Installs a mount in the service's home, without the checks of a live system.
+const MOUNT_AT_HOME: &str = "--root / --user billing --mount /srv/billing/in/data --path /billing";
+
+#[test]
+fn a_mount_for_a_user_follows_only_the_links_of_root() {
+    let Some(machines) = shared_host() else { return };
+    machines.sh("admin", &join(MOUNT_AT_HOME)).ok();
+    machines.sh("web1", "mkdir -p /run/target/data; chown billing /srv/billing/in").ok();
+    let mount = "znode-mount -o allow_user=billing,chroot=/billing \
+        /etc/znodefs/users/64191/client.conf /srv/billing/in/data";
+    for redirect in ["rmdir in/data; ln -s /run/target/data in", "rm -r in; ln -s /run/target in"] {
+        machines.sh("web1", &as_user("billing", &format!("cd; {redirect}"))).ok();
+        machines.sh("web1", mount).fails("is a symbolic link that does not belong to root");
+    }
+    machines.sh("web1", &format!("chown -h root /srv/billing/in; {mount}")).ok();
+    machines.sh("web1", "mountpoint /run/target/data").ok();
+}
