@@ -14,6 +14,7 @@ use super::authority::Identity;
 use super::bundle::Bundle;
 use super::files::{self, PRIVATE, PUBLIC, cannot};
 use super::machine;
+use super::mount_settings::MountSettings;
 use super::place::{ETC, Place};
 use super::settings::{self, AUTHORITY_FILE, CLIENT_FILE, IDENTITY_FILE, REPLICA_FILE};
 use crate::cli::failure::Failure;
@@ -313,15 +314,14 @@ impl Installation<'_> {
         matches!(self.place, Place::User(_)).then(|| self.client_file())
     }
 
-    /// Returns the running mounts whose settings use the installed files.
+    /// Returns the running mounts whose settings use the installed files, each by the path that its
+    /// settings have. The kernel knows it by the path behind root's links.
     pub fn mounts(&self) -> Vec<String> {
-        let uses_files = |mountpoint: &String| {
-            let settings = files::read_lossy(&self.mount_file(&machine::unit_instance(mountpoint)));
-            settings.ok().flatten().is_some_and(|text| source_in(&text) == self.source().as_deref())
-        };
-        let mut mounts = machine::mountpoints();
-        mounts.retain(uses_files);
-        mounts
+        let running = machine::mountpoints();
+        let all = MountSettings::all_in(&self.units).unwrap_or_default().into_iter();
+        let own = all.filter(|mount| mount.source == self.source());
+        let own = own.filter(|mount| running.iter().any(|path| mount.leads_to(Path::new(path))));
+        own.map(|mount| mount.mountpoint.to_string_lossy().into_owned()).collect()
     }
 
     /// Returns the directory of the tree that one of the [`mounts`](Self::mounts) shows.

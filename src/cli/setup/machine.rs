@@ -1,7 +1,9 @@
 //! The machine that a command runs on: its clock, its names, its users and its systemd.
 
+use std::ffi::OsString;
 use std::net::{TcpListener, ToSocketAddrs};
-use std::path::Path;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
@@ -88,6 +90,12 @@ pub fn unit_instance(path: &str) -> String {
     path.trim_matches('/').bytes().enumerate().map(escape).collect()
 }
 
+/// Returns the path of a [`unit_instance`].
+pub fn unit_path(instance: &str) -> PathBuf {
+    let escaped = format!("/{}", instance.replace('-', "/").replace("\\x", "%"));
+    OsString::from_vec(percent_encoding::percent_decode_str(&escaped).collect()).into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -96,5 +104,6 @@ mod tests {
     fn mountpoints_are_escaped_for_systemd() {
         assert_eq!(unit_instance("/mnt/zk"), "mnt-zk");
         assert_eq!(unit_instance("/.a/b-c.d é"), r"\x2ea-b\x2dc.d\x20\xc3\xa9");
+        assert_eq!(unit_path(&unit_instance("/.a/b-c%41\\x é")), Path::new("/.a/b-c%41\\x é"));
     }
 }

@@ -42,3 +42,41 @@ fn a_mount_for_a_user_follows_only_the_links_of_root() {
     machines.sh("web1", &format!("chown -h root /srv/billing/in; {mount}")).ok();
     machines.sh("web1", "mountpoint /run/target/data").ok();
 }
+
+#[test]
+fn join_refuses_a_new_user_or_mountpoint_that_is_not_safe_and_warns_of_an_existing_one() {
+    let Some(machines) = shared_host() else { return };
+    let set_up = "echo 'job:x:61500:61500:Dynamic User:/:/bin/false' >> /etc/passwd
+        install -d -m 775 /run/team; install -d -m 1777 /run/sticky
+        ln -s /srv/billing /run/to-home; ln -s ../mnt /run/to-mnt";
+    machines.sh("web1", set_up).ok();
+    for (user, mountpoint, reason) in [
+        ("nobody", "/run/data", "many unrelated programs run as that user"),
+        ("job", "/run/data", "DynamicUser="),
+        ("billing", "/srv/billing/new/data", "other than root can change /srv/billing "),
+        ("billing", "/run/to-home/data", "other than root can change /srv/billing "),
+        ("billing", "/run/team/data", "other than root can change /run/team "),
+        ("billing", "/run/sticky/data", "other than root can change /run/sticky "),
+    ] {
+        let join = join(&format!("--user {user} --mount {mountpoint} --path /billing"));
+        machines.sh("admin", &join).says_only(1, &["cannot join", reason]);
+    }
+    machines.sh("web1", "test ! -e /etc/znodefs/users").ok();
+    // The stand-in for systemd cannot unescape a hyphen.
+    machines.sh("web1", "mv /run/to-mnt /run/link").ok();
+    let safe = machines.sh("admin", &join("--user billing --mount /run/link/data --path /billing"));
+    assert_eq!((safe.code, &*safe.stderr), (0, ""));
+    machines.sh("web1", "mountpoint /mnt/data").ok();
+
+    let existing = [MOUNT_AT_HOME, "--root / --user nobody"].map(join).join("; ");
+    machines.sh("admin", &existing).ok();
+    machines
+        .sh("admin", "znode ensemble add prod billing --new-key --service --group billing")
+        .ok();
+    machines.sh("admin", &join("--user nobody")).says_only(0, &["warning: other programs can use"]);
+    machines.sh("admin", &join("--user billing")).says_only(0, &["/in/data is not safe"]);
+    let again = join(MOUNT_AT_HOME.trim_start_matches("--root /"));
+    machines.sh("admin", &again).says_only(0, &["warning: the mountpoint"]);
+    // The mount behind the link has the new key too.
+    machines.sh("admin", "znode ensemble revoke prod billing --older").ok();
+}

@@ -4,6 +4,7 @@ mod admission;
 mod home;
 mod locks;
 mod restore;
+mod user;
 
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::net::ToSocketAddrs;
@@ -35,7 +36,8 @@ const INPUT_LENGTH_MAX: u64 = 1 << 20;
 /// Writes ca.pem, host.pem and client.conf to /etc/znodefs, and for a replica zoo.cfg and
 /// /var/lib/znodefs/myid. Starts the units, or prints the commands on a host without systemd.
 ///
-/// With --user, the files go to /etc/znodefs/users/UID. If you are not root, they go to
+/// With --user, the files go to /etc/znodefs/users/UID. The user must have an ID of its own, and only
+/// root may be able to change the path of the mountpoint. If you are not root, the files go to
 /// ~/.config/znodefs, and the mount lasts until it is unmounted or the machine stops.
 ///
 /// To apply a newer bundle, run the command again. It replaces the certificate and the list of
@@ -136,6 +138,9 @@ impl JoinCommand {
         let root = self.root.as_deref().unwrap_or(Path::new("/"));
         let place = Place::of(&bundle, self.user.as_deref(), self.root.is_none())?;
         let installed = Installed::read(place.directory(root))?;
+        if let (Place::User(user), None) = (&place, &self.root) {
+            user::check(user, installed.identity.is_some(), self.mount.as_deref().map(Path::new))?;
+        }
         // New files below --root replace nothing, and may be for a machine in another network.
         let admission = if self.root.is_none() || installed.identity.is_some() {
             Admission::ask(&given, &bundle, &installed).await?
