@@ -7,9 +7,10 @@ use znodefs_tests::restarts::settle;
 use znodefs_tests::{Production, Server};
 
 /// The commands that only use local files, or servers of their own.
-const LOCAL: [&str; 8] = [
+const LOCAL: [&str; 9] = [
     "znode demo",
     "znode ensemble init",
+    "znode ensemble leave",
     "znode ensemble rebuild",
     "znoded export",
     "znoded import",

@@ -80,3 +80,36 @@ fn join_refuses_a_new_user_or_mountpoint_that_is_not_safe_and_warns_of_an_existi
     // The mount behind the link has the new key too.
     machines.sh("admin", "znode ensemble revoke prod billing --older").ok();
 }
+
+#[test]
+fn leave_removes_the_key_and_the_mounts_of_one_user_even_after_it_was_deleted() {
+    let Some(machines) = shared_host() else { return };
+    for user in ["billing", "search"] {
+        machines
+            .sh("admin", &join(&format!("--user {user} --mount /run/{user} --path /billing")))
+            .ok();
+    }
+    let leave = |user| format!("znode ensemble leave --user {user}");
+    machines.sh("web1", &as_user("search", &leave("billing"))).fails("only root");
+    machines.sh("web1", &leave("app")).fails("has no key on this host");
+    machines.sh("web1", "sed -i s/^billing:/intern:/ /etc/passwd").ok();
+    machines.sh("web1", &as_user("intern", "znode ls /billing")).ok();
+    machines.sh("web1", &leave("billing")).fails("give its ID");
+
+    machines.sh("web1", &leave("64191")).ok();
+    let left = machines.sh("web1", "cd /etc/znodefs; echo mount-* users/*; ls /run/*.pid").ok();
+    assert_eq!(left, "mount-run-search.conf users/64192\n/run/znode-mount@run-search.pid\n");
+    machines.sh("web1", "mkdir /run/billing/lock").fails("Operation not permitted");
+    machines.sh("web1", &as_user("search", "touch /run/search/f")).ok();
+
+    // Without systemd, a mount that is in use stays, and so does its key.
+    let holder = machines.start(
+        "web1",
+        "exec 9> /run/search/f; echo open; until test -e /run/go; do sleep 0.1; done",
+    );
+    holder.wait_for("open");
+    machines.sh("web1", &format!("rm -r /run/systemd; {}", leave("search"))).fails("busy");
+    machines.sh("web1", "test -e /etc/znodefs/users/64192/host.pem; touch /run/go").ok();
+    machines.until("web1", &leave("search"));
+    machines.sh("web1", "test ! -e /etc/znodefs/users/64192 && ! mountpoint /run/search").ok();
+}

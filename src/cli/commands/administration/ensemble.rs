@@ -7,6 +7,7 @@ mod clients;
 mod hosts;
 mod init;
 mod join;
+mod leave;
 mod mounts;
 mod rebuild;
 mod renew;
@@ -48,6 +49,7 @@ enum EnsembleSubcommand {
     Init(init::InitCommand),
     Add(add::AddCommand),
     Join(join::JoinCommand),
+    Leave(leave::LeaveCommand),
     Revoke(revoke::RevokeCommand),
     Renew(renew::RenewCommand),
     Rebuild(rebuild::RebuildCommand),
@@ -97,6 +99,7 @@ impl EnsembleCommand {
             EnsembleSubcommand::Init(command) => command.run(),
             EnsembleSubcommand::Add(command) => command.run(given).await,
             EnsembleSubcommand::Join(command) => command.run(given).await,
+            EnsembleSubcommand::Leave(command) => command.run(),
             EnsembleSubcommand::Revoke(command) => command.run(given).await,
             EnsembleSubcommand::Renew(command) => command.run(),
             EnsembleSubcommand::Rebuild(command) => command.run(given).await,
