@@ -1,8 +1,11 @@
 //! The file `client.conf`: the servers of an ensemble, and the identity that a host has there.
 
+use std::fs::File;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use nix::unistd::geteuid;
+use nix::unistd::{User, geteuid};
 
 use super::credential::Credential;
 use crate::tls::{ClientFiles, ClientTls, KeyPassword};
@@ -18,8 +21,35 @@ pub const CONFIG_VARIABLE: &str = "ZNODE_CONFIG";
 /// Returns the directory for the settings that a user other than root has installed without root.
 pub fn home_directory() -> Option<PathBuf> {
     let absolute = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
-    let base = absolute("XDG_CONFIG_HOME").or_else(|| Some(absolute("HOME")?.join(".config")))?;
-    (!geteuid().is_root()).then(|| base.join("znodefs"))
+    let bases = [absolute("XDG_CONFIG_HOME"), absolute("HOME").map(|home| home.join(".config"))];
+    let directories = bases.into_iter().flatten().map(|base| base.join("znodefs"));
+    // `su` and `runuser` can keep the variables of the calling user.
+    let is_usable = |it: &PathBuf| !(is_closed(&it.join("client.conf")) && is_in_other_home(it));
+    directories.filter(|_| !geteuid().is_root()).find(is_usable)
+}
+
+/// Returns whether this user may not read a `client.conf`, or the key that it names.
+fn is_closed(config: &Path) -> bool {
+    let is_denied = |file: &Path| {
+        File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    };
+    match config.metadata() {
+        Err(error) => error.kind() == ErrorKind::PermissionDenied,
+        Ok(found) if found.uid() == geteuid().as_raw() => false,
+        Ok(_) => {
+            let files = ConfigFile::read(config).unwrap_or_default().files;
+            let secrets = [files.tls_key.or(files.tls_cert), files.credentials];
+            is_denied(config) || secrets.iter().flatten().any(|file| is_denied(file))
+        }
+    }
+}
+
+fn is_in_other_home(path: &Path) -> bool {
+    path.ancestors().any(|directory| {
+        let owner =
+            directory.metadata().ok().and_then(|it| User::from_uid(it.uid().into()).ok()?);
+        owner.is_some_and(|owner| owner.uid != geteuid() && owner.dir == directory)
+    })
 }
 
 /// Returns the first `client.conf` that exists: the user's own, the one that root has installed for

@@ -113,3 +113,24 @@ fn leave_removes_the_key_and_the_mounts_of_one_user_even_after_it_was_deleted() 
     machines.until("web1", &leave("search"));
     machines.sh("web1", "test ! -e /etc/znodefs/users/64192 && ! mountpoint /run/search").ok();
 }
+
+#[test]
+fn an_unreadable_key_in_the_home_of_another_user_is_passed_over() {
+    let Some(machines) = shared_host() else { return };
+    let at_home = join("").replace("web1", "search@web1");
+    machines.sh("admin", &format!("{at_home}; {}", join("--user billing"))).ok();
+    let list = |base: &str| {
+        machines
+            .sh("web1", &as_user("billing", &format!("XDG_CONFIG_HOME={base} znode ls /billing")))
+    };
+    list("/srv/search/.config").ok();
+    machines.sh("web1", "chmod 600 /srv/search/.config/znodefs/client.conf").ok();
+    list("/srv/search/.config").ok();
+    // Anywhere else, the user has meant that file, and must not silently get another key.
+    machines
+        .sh("web1", "cp -a /srv/search/.config /srv/billing; cp -a /srv/search/.config /run/job")
+        .ok();
+    for base in ["/srv/billing/.config", "/run/job"] {
+        list(base).fails("Permission denied");
+    }
+}
