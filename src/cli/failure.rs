@@ -15,6 +15,11 @@ use super::output::{printable, shell_word};
 /// The TLS identity of this process. It selects the hint in the message for a denied request.
 pub static IDENTITY: OnceLock<ClientTls> = OnceLock::new();
 
+/// Returns what to append to a message about the rights of this process's key.
+pub fn key_note() -> &'static str {
+    IDENTITY.get().map_or("", ClientTls::origin_note)
+}
+
 #[derive(Debug)]
 pub enum Failure {
     /// Exit code 1.
@@ -90,7 +95,11 @@ impl Failure {
             Some(hint) => format!("{path}: {code} ({hint})"),
             None => format!("{path}: {code}"),
         };
-        if code == ErrorCode::NoAuth { Failure::Denied(message) } else { Failure::Failed(message) }
+        if code == ErrorCode::NoAuth {
+            Failure::Denied(message + key_note())
+        } else {
+            Failure::Failed(message)
+        }
     }
 
     /// Prints all failures but the last, and returns that.
@@ -105,7 +114,8 @@ impl Failure {
     /// Reports znodes that the client may not read, with the `consequence` for each.
     pub fn unreadable(paths: &[String], consequence: &str) -> Result<(), Failure> {
         let hint = general_hint(ErrorCode::NoAuth).unwrap_or_default();
-        let message = |path| format!("{path}: cannot be read, so it is {consequence} ({hint})");
+        let message =
+            |path| format!("{path}: cannot be read, so it is {consequence} ({hint}){}", key_note());
         Failure::last_of(paths.iter().map(message).map(Failure::Failed))
     }
 

@@ -84,6 +84,7 @@ pub struct ClientTls {
     /// The password of the private key.
     password: Option<KeyPassword>,
     current: Arc<Mutex<Loaded>>,
+    origin_note: String,
 }
 
 /// The last valid configuration.
@@ -114,7 +115,18 @@ impl ClientTls {
         let fingerprint = fingerprint(&files);
         let config = Arc::new(configuration(&files, &password)?);
         let current = Arc::new(Mutex::new(Loaded { config, fingerprint }));
-        Ok(ClientTls { files, password, current })
+        Ok(ClientTls { files, password, current, origin_note: String::new() })
+    }
+
+    pub(crate) fn with_origin_note(self, origin_note: String) -> ClientTls {
+        ClientTls { origin_note, ..self }
+    }
+
+    /// Returns what to append to an error about the key or its rights: the `client.conf` that has named
+    /// it. A user can have several.
+    #[doc(hidden)]
+    pub fn origin_note(&self) -> &str {
+        &self.origin_note
     }
 
     /// Returns the subject of the client's certificate, which is its identity in ACLs.
@@ -135,14 +147,19 @@ impl ClientTls {
 
     /// Adds the likely cause to a connection that a server has closed without a reason, if the client's
     /// certificate shows one. The kind stays, since a server without roles accepts that certificate.
+    /// Adds the [origin](Self::origin_note) of the certificate to that, and to a rejection.
     pub(crate) fn explain_closing(&self, failure: &ConnectionFailure) -> Option<ConnectionFailure> {
+        let note = &self.origin_note;
+        if failure.kind().is_rejection() {
+            return Some(ConnectionFailure::new(failure.kind(), format!("{failure}{note}")));
+        }
         if failure.kind() != FailureKind::Closed {
             return None;
         }
         let defect = role_defect(&self.loaded_certificate()?)?;
         Some(ConnectionFailure::new(
             failure.kind(),
-            format!("{failure}, as it does with ssl.roles if {defect}"),
+            format!("{failure}, as it does with ssl.roles if {defect}{note}"),
         ))
     }
 

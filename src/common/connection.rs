@@ -114,6 +114,9 @@ pub struct IdentityFiles {
     #[arg(long, global = true, value_name = "FILE", env = "ZNODE_TLS_PASSWORD_FILE")]
     #[arg(help_heading = "Connection")]
     pub tls_password_file: Option<PathBuf>,
+    /// The `client.conf` that has named the certificate.
+    #[arg(skip)]
+    origin: Option<PathBuf>,
 }
 
 impl IdentityFiles {
@@ -137,6 +140,7 @@ impl IdentityFiles {
             tls_cert: identity.tls_cert,
             tls_key: identity.tls_key,
             tls_password_file: identity.tls_password_file,
+            origin: identity.origin,
         } = self.clone();
         identity
     }
@@ -174,6 +178,7 @@ impl IdentityFiles {
             tls_cert: absolute(&self.tls_cert),
             tls_key: absolute(&self.tls_key),
             tls_password_file: absolute(&self.tls_password_file),
+            origin: absolute(&self.origin),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use znodefs_client::credential::Credential;
 use znodefs_client::{
     Client, ClientOptions, ConnectString, Delivery, Error, FailureKind, Operations, SessionState,
@@ -19,7 +19,7 @@ use crate::process::plan::MountPlan;
 /// The time between attempts when no server answers.
 const PAUSE: Duration = Duration::from_millis(100);
 
-pub(super) const UNREADABLE_ROOT: &str = "cannot read the root znode";
+const UNREADABLE_ROOT: &str = "cannot read the root znode";
 
 #[derive(Clone)]
 struct MountSink {
@@ -150,9 +150,15 @@ pub(super) fn refusal_of(error: &Error) -> WatchRefusal {
     }
 }
 
+pub(super) fn unreadable_root(client: &Client, error: &Error) -> anyhow::Error {
+    let is_denied = error.code() == Some(ErrorCode::NoAuth);
+    let note = client.tls().filter(|_| is_denied).map_or("", |tls| tls.origin_note());
+    anyhow::anyhow!("{UNREADABLE_ROOT}: {error}{note}")
+}
+
 /// Fails if the root of the mount is missing, or closed to the client.
 pub(super) async fn check_root(client: &Client, servers: &ConnectString) -> Result<()> {
-    client.exists("/", false).await.context(UNREADABLE_ROOT)?;
+    client.exists("/", false).await.map_err(|error| unreadable_root(client, &error))?;
     Ok(client.check_chroot(servers).await?)
 }
 

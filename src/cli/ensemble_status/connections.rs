@@ -10,6 +10,7 @@ use znodefs_wire::path::clients::{self, Entry, Page};
 use znodefs_wire::{ErrorCode, SessionId, Zxid};
 
 use crate::cli::connector::four_letter_word;
+use crate::cli::failure::key_note;
 
 /// A client's connection. `cons` leaves the optional fields unknown.
 #[derive(Debug, Serialize)]
@@ -35,7 +36,8 @@ fn as_text<S: serde::Serializer>(session: &SessionId, out: S) -> Result<S::Ok, S
 pub enum ListError {
     #[error(
         "not permitted (authenticate as superuser: with an administrator's certificate, or with \
-         --credentials FILE)"
+         --credentials FILE){}",
+        key_note()
     )]
     NotPermitted,
     #[error("it is Apache ZooKeeper")]

@@ -19,7 +19,7 @@ use super::plan::{Halt, Plan};
 use super::session::{Input, Session};
 use super::source::Source;
 use super::status::Status;
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, key_note};
 use crate::cli::supervise::sleep_until;
 
 /// How long an outage lasts before it is reported, and how often its reason is updated.
@@ -83,7 +83,9 @@ impl From<Halt> for Stop {
                 return Stop::Again;
             }
             Halt::Missing => "the znode does not exist".into(),
-            Halt::Denied => "this host may not read the znode (see 'znode access')".into(),
+            Halt::Denied => {
+                format!("this host may not read the znode (see 'znode access'){}", key_note())
+            }
             Halt::Link => "the znode is a symbolic link (mirror its directory)".into(),
             Halt::Failed(ErrorCode::Unimplemented) => {
                 "'znode mirror' requires ZooKeeper 3.6 or newer".into()

@@ -88,8 +88,11 @@ impl ConfigFile {
         let bytes = text_file::read(path).map_err(failed)?;
         // A link to the file does not move the files beside it.
         let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        ConfigFile::parse(&text_file::decode(&bytes), real.parent().unwrap_or(&real))
-            .map_err(|(line, reason)| format!("{shown}:{line}: {reason}"))
+        let mut config =
+            ConfigFile::parse(&text_file::decode(&bytes), real.parent().unwrap_or(&real))
+                .map_err(|(line, reason)| format!("{shown}:{line}: {reason}"))?;
+        config.files.origin = config.files.tls_cert.as_ref().map(|_| path.into());
+        Ok(config)
     }
 
     /// Returns the servers to use, and adds the files that the user has not given.
@@ -156,6 +159,8 @@ pub struct Identity {
     pub tls_cert: Option<PathBuf>,
     pub tls_key: Option<PathBuf>,
     pub tls_password_file: Option<PathBuf>,
+    /// The `client.conf` that has named the certificate.
+    pub origin: Option<PathBuf>,
 }
 
 impl Identity {
@@ -177,6 +182,7 @@ impl Identity {
         // A key and its password belong to one certificate.
         if self.tls_cert.is_none() {
             self.tls_cert = defaults.tls_cert;
+            self.origin = defaults.origin;
             self.tls_key = self.tls_key.take().or(defaults.tls_key);
             self.tls_password_file = self.tls_password_file.take().or(defaults.tls_password_file);
         }
@@ -191,10 +197,16 @@ impl Identity {
     /// Loads the certificates; `None` without TLS.
     pub fn load_tls(&self) -> Result<Option<ClientTls>, String> {
         let files = ClientFiles::new(&self.tls_ca, &self.tls_cert, &self.tls_key);
-        let files = files.map_err(|error| error.to_string())?;
-        let password = self.tls_password_file.clone();
-        let load = |files| ClientTls::load_with_password(files, password.map(KeyPassword::File));
-        files.map(load).transpose().map_err(|error| error.to_string())
+        let note = self
+            .origin
+            .as_ref()
+            .map_or_else(String::new, |file| format!("; the key comes from {}", file.display()));
+        let Some(files) = files.map_err(|error| format!("{error}{note}"))? else { return Ok(None) };
+        let password = self.tls_password_file.clone().map(KeyPassword::File);
+        match ClientTls::load_with_password(files, password) {
+            Ok(tls) => Ok(Some(tls.with_origin_note(note))),
+            Err(error) => Err(format!("{error}{note}")),
+        }
     }
 }
 

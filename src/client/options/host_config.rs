@@ -40,6 +40,7 @@ impl HostConfig {
             tls_cert: file("ZNODE_TLS_CERT"),
             tls_key: file("ZNODE_TLS_KEY"),
             tls_password_file: file("ZNODE_TLS_PASSWORD_FILE"),
+            origin: None,
         };
         let given = std::env::var_os("ZNODE_SERVERS").map(|text| text.to_string_lossy().parse());
         let config = ConfigFile::find().map_err(ConnectError::Config)?;

@@ -33,8 +33,10 @@ impl ClientConfig {
     ) -> Option<ConnectString> {
         let mut identity = files.identity();
         let servers = self.0.apply(servers, &mut identity);
-        let Identity { credentials, tls_ca, tls_cert, tls_key, tls_password_file, .. } = identity;
-        *files = IdentityFiles { credentials, tls_ca, tls_cert, tls_key, tls_password_file };
+        let Identity { credentials, tls_ca, tls_cert, tls_key, tls_password_file, origin, .. } =
+            identity;
+        *files =
+            IdentityFiles { credentials, tls_ca, tls_cert, tls_key, tls_password_file, origin };
         servers
     }
 }

@@ -134,3 +134,30 @@ fn an_unreadable_key_in_the_home_of_another_user_is_passed_over() {
         list(base).fails("Permission denied");
     }
 }
+
+#[test]
+fn join_and_each_error_name_an_old_key_in_the_users_home() {
+    const FILE: &str = "/srv/billing/.config/znodefs/client.conf";
+    let Some(machines) = shared_host() else { return };
+    let old = "znode ensemble add prod old --service --group other
+        ssh billing@web1 znode ensemble join - < prod/old.bundle";
+    machines.sh("admin", old).ok();
+    machines.sh("admin", &join("--user billing")).says_only(0, &["warning", FILE]);
+    let names_file = |script: &str| {
+        machines
+            .sh("web1", &as_user("billing", script))
+            .fails(&format!("the key comes from {FILE}"))
+    };
+    for command in
+        ["create /billing/f", "lock /billing/l true", "ensemble clients", "access /a --read a"]
+    {
+        names_file(&format!("znode {command}"));
+    }
+    machines.sh("admin", "znode ensemble revoke prod old").ok();
+    for command in ["ls /billing", "ensemble status", "mirror --once /billing ~/copy"] {
+        names_file(&format!("znode {command}"));
+    }
+    let mount = format!("mkdir /run/m; znode-mount {FILE} /run/m");
+    machines.sh("web1", &mount).fails(&format!("as revoked; the key comes from {FILE}"));
+    names_file("chmod 0 ~/.config/znodefs/host.pem; znode ls /billing");
+}

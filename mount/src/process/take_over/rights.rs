@@ -7,7 +7,7 @@ use znodefs_mount_core::naming::MARKER_PREFIX;
 use znodefs_wire::{ErrorCode, Request, Response};
 
 use super::probe::ProbeSession;
-use crate::process::session::UNREADABLE_ROOT;
+use crate::process::session::unreadable_root;
 
 /// A version for a `delete` that only tests the permission: servers check the ACL first, and then
 /// reject the version.
@@ -20,7 +20,7 @@ pub(super) async fn check_root(probe: Option<&ProbeSession>) -> Result<()> {
          outage has ended)",
     )?;
     // Use `getACL`, since ZooKeeper before 3.9 checks no permission for `exists`.
-    probe.client.get_acl("/").await.context(UNREADABLE_ROOT)?;
+    probe.client.get_acl("/").await.map_err(|error| unreadable_root(&probe.client, &error))?;
     Ok(())
 }
 

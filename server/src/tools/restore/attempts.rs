@@ -54,7 +54,7 @@ impl<'c> Attempts<'c> {
             (true, false) => "the restore is incomplete: repeat it with --replace",
         };
         let hint = match error.cause().and_then(Error::code) {
-            Some(ErrorCode::NoAuth) => permission_hint(client),
+            Some(ErrorCode::NoAuth) => &permission_hint(client),
             Some(ErrorCode::Unimplemented) => {
                 " (TTL znodes require extendedTypesEnabled=true on every replica)"
             }

@@ -58,10 +58,11 @@ pub(super) async fn has_scheme(client: &Client, scheme: &str) -> Result<bool, Er
 }
 
 /// Returns what to append to the message of a missing permission.
-pub(super) fn permission_hint(client: &Client) -> &'static str {
-    if has_role(client.tls()) {
-        " (restore as an administrator, or see 'znode access')"
+pub(super) fn permission_hint(client: &Client) -> String {
+    let hint = if has_role(client.tls()) {
+        "restore as an administrator, or see 'znode access'"
     } else {
-        " (add --credentials)"
-    }
+        "add --credentials"
+    };
+    format!(" ({hint}){}", client.tls().map_or("", |tls| tls.origin_note()))
 }

@@ -12,7 +12,7 @@ use znodefs_wire::{Permissions, path};
 use super::ensemble::replicas::Replicas;
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::{Connector, without_chroot};
-use crate::cli::failure::{Failure, print_message};
+use crate::cli::failure::{Failure, key_note, print_message};
 use crate::cli::output::{print_line, print_table};
 use crate::cli::setup::directory::roster_beside;
 use crate::cli::tree::acl::{Found, PathError};
@@ -327,10 +327,11 @@ async fn check_administrator(client: &Client) -> Result<(), Failure> {
         ));
     }
     if !has("super") {
-        return Err(Failure::failed(
+        return Err(Failure::failed(format!(
             "not permitted: only an administrator changes rules (set ZNODE_CONFIG to the \
-             client.conf of 'znode ensemble init')",
-        ));
+             client.conf of 'znode ensemble init'){}",
+            key_note()
+        )));
     }
     Ok(())
 }

@@ -23,7 +23,7 @@ use znodefs_common::program::terminal;
 
 use crate::cli::connector::{Connector, Given};
 use crate::cli::ensemble_status::{EnsembleStatus, LeaderAddress, lag};
-use crate::cli::failure::{Failure, print_message};
+use crate::cli::failure::{Failure, key_note, print_message};
 use crate::cli::output::{format_json, print_line, print_lines, print_table, printable};
 
 /// Set up an ensemble and its hosts, show its state, or move its leader
@@ -132,10 +132,11 @@ async fn status(connector: &Connector<'_>, options: &StatusCommand) -> Result<()
         print_message(&format!("note: {address}: {note}"));
     }
     if ensemble.servers.values().all(|server| server.is_missing()) {
-        return Err(Failure::failed(
+        return Err(Failure::failed(format!(
             "no leader: no server answers this client (start a majority of the voters, or check the \
-             connection)",
-        ));
+             connection){}",
+            key_note()
+        )));
     }
     if ensemble.leader() == LeaderAddress::None {
         return Err(Failure::failed(

@@ -7,7 +7,7 @@ use znodefs_file_view::metadata;
 use znodefs_wire::{ErrorCode, path};
 
 use crate::cli::arguments::{AclList, parse_acl, parse_path};
-use crate::cli::failure::{Failure, no_node_hint, print_message};
+use crate::cli::failure::{Failure, key_note, no_node_hint, print_message};
 use crate::cli::output::{Progress, print_line, shell_word};
 use crate::cli::tree::acl::edit::{AclEdit, is_more_private, parse_grant, parse_revoke};
 use crate::cli::tree::acl::{AclBatch, Found, PathError, is_masked, set};
@@ -120,7 +120,11 @@ impl AclCommand {
         if matches!(failure, Failure::Denied(_))
             && let Some(hint) = rules::hint(client, &path).await
         {
-            return Err(Failure::failed(format!("{path}: {} ({hint})", ErrorCode::NoAuth)));
+            return Err(Failure::failed(format!(
+                "{path}: {} ({hint}){}",
+                ErrorCode::NoAuth,
+                key_note()
+            )));
         }
         Err(failure)
     }

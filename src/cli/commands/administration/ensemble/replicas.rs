@@ -11,7 +11,7 @@ use znodefs_wire::{ErrorCode, Zxid};
 use crate::cli::commands::administration::config;
 use crate::cli::connector::{self, Connector};
 use crate::cli::ensemble_status::{EnsembleStatus, server_id};
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, key_note};
 
 /// A server that serves clients.
 pub struct Replica {
@@ -129,7 +129,8 @@ impl Replica {
             Some(ErrorCode::NoAuth) => format!(
                 "{self}: not permitted (authenticate as superuser: with an administrator's \
                  certificate, or with --credentials FILE if the servers have \
-                 DigestAuthenticationProvider.superDigest set)"
+                 DigestAuthenticationProvider.superDigest set){}",
+                key_note()
             ),
             _ => format!("{self}: {error}"),
         })
