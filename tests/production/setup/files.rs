@@ -190,3 +190,17 @@ fn hosts_that_are_added_at_the_same_time_are_all_listed() {
         znode ensemble hosts prod --json | grep -c app";
     assert_eq!(machines.sh("admin", script).ok(), "12\n");
 }
+
+#[test]
+fn a_chosen_lifetime_is_printed_as_the_time_of_the_expiry() {
+    let directory = znodefs_tests::Directory::new();
+    let shell = znodefs_tests::Shell::new(&directory);
+    let shell = shell.variable("ZNODE", znodefs_tests::binary("znode").display());
+    for (command, host) in
+        [("init prod zk1", "zk1"), ("add prod web1", "web1"), ("add prod web1 --new-key", "web1")]
+    {
+        let printed = shell.sh(&format!("$ZNODE ensemble {command} --valid-for 12m")).ok();
+        let listed = shell.sh("$ZNODE ensemble hosts prod | awk 'END { printf $3 }'").ok();
+        assert!(printed.ends_with(&format!("of {host} expires at {listed}.\n")), "{printed}");
+    }
+}

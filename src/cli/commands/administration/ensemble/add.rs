@@ -96,7 +96,7 @@ impl AddCommand {
         let mut directory = Directory::open(&self.directory)?;
         self.add(&mut directory, given).await?;
         warn_of_unlisted(&directory);
-        Ok(())
+        self.lifetime.say_expiry(&directory, &self.host)
     }
 
     async fn add(&self, directory: &mut Directory, given: Given) -> Result<(), Failure> {

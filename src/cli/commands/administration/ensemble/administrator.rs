@@ -14,7 +14,7 @@ use crate::cli::output::{print_line, shell_word};
 use crate::cli::setup::bundle::Members;
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
-use crate::cli::setup::roster::name_of;
+use crate::cli::setup::roster::{Host, name_of};
 use crate::cli::setup::{authority, machine};
 
 /// Ten years of 365.25 days.
@@ -30,6 +30,13 @@ pub struct Lifetime {
 impl Lifetime {
     pub fn validity(&self) -> Range<i64> {
         authority::validity(machine::now(), self.valid_for.unwrap_or(LIFETIME_DEFAULT))
+    }
+
+    /// Prints when a host's certificate expires, if the user has asked for a lifetime. `12m` are minutes.
+    pub fn say_expiry(&self, directory: &Directory, name: &HostName) -> Result<(), Failure> {
+        let host = directory.roster.find_admitted(name).filter(|_| self.valid_for.is_some());
+        let Some(Host { identity, .. }) = host else { return Ok(()) };
+        say(format!("The certificate of {name} expires at {}.", format_time(identity.validity.end)))
     }
 
     /// Returns the validity only if the user has asked for one.

@@ -71,6 +71,8 @@ impl InitCommand {
         say("Create a directory that hosts share. Without a rule, mode 600 excludes other hosts:")?;
         say(format!("  ZNODE_CONFIG={settings} znode access /shared --read all --write writers"))?;
         say("Add each host, with --write if it changes files:")?;
-        say(format!("  znode ensemble add {shown} HOST --write"))
+        say(format!("  znode ensemble add {shown} HOST --write"))?;
+        let mut names = [&administrator].into_iter().chain(&self.replicas);
+        names.try_for_each(|name| self.lifetime.say_expiry(&directory, name))
     }
 }

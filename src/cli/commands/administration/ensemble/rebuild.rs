@@ -62,6 +62,7 @@ impl RebuildCommand {
             say(format!(
                 "  cat {bundle} BACKUP | ssh root@{name} znode ensemble join --restore - -"
             ))
-        })
+        })?;
+        self.replicas.iter().try_for_each(|name| self.lifetime.say_expiry(&directory, name))
     }
 }
