@@ -139,4 +139,9 @@ fn what_only_a_superuser_may_read_is_copied_but_closed_to_other_users() {
     let expected = "db 700 0\ndb/key 400 0\ndb/own 600 0\nweb 751 0\nweb/key 444 0\nweb/own 600 7\n\
                     private 600 0\n1\n1\n";
     assert_eq!(shown, expected);
+
+    // The guide's way to open the copy.
+    let with_group = "znode ensemble add prod admin --admin --group db >/dev/null
+        znode mirror --once /t copy; stat -c %a copy/db copy/db/key";
+    assert_eq!(root.sh(with_group).ok(), "751\n444\n");
 }
