@@ -59,7 +59,7 @@ install_needs() {
     need '^(host_faults::machine|production::(past::(clock|groups|random)|setup)|upgrade::stored)::' faketime
     need '^upgrade::stored::' iproute2 xz-utils
     need '^(distribution::container|ensemble::(roles|tls)|production::(services|setup))::' openssl
-    need '^production::(commands|examples::services|fleet|rules)::' curl
+    need '^production::(commands|examples::services|fleet|rules|setup::overlaps)::' curl
     need '^distribution::manual::' groff-base
     need '^distribution::quickstart::' busybox
     need '^production::access::|::rsync_' rsync

@@ -7,6 +7,7 @@ mod files;
 mod guide;
 mod machines;
 mod old_directory;
+mod overlaps;
 mod revocation;
 mod rotation;
 mod running;
