@@ -4,7 +4,8 @@
 //! A successor must be able to read the state of the previous release. So a new field needs
 //! `#[serde(default)]`, a renamed field needs `#[serde(alias)]`, and a removed field must still be
 //! read for one more release. A missing or unknown field makes the take-over fail, and the
-//! predecessor then continues to serve the mount.
+//! predecessor then continues to serve the mount. That includes a rollback, so a new field also needs
+//! `skip_serializing_if` with [`is_for_last_release`].
 //!
 //! Use `#[serde(skip)]` for anything that ends with the process, such as the state of a task. A map
 //! whose keys are tuples or structs needs [`pairs`], and an `Option` of an `Option` needs
@@ -13,10 +14,36 @@
 
 pub mod shared;
 
+use std::cell::Cell;
 use std::io;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+/// The release of the successor that will read a state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Release {
+    Last,
+    This,
+}
+
+thread_local! {
+    /// serde passes no context to a field.
+    static READER: Cell<Release> = const { Cell::new(Release::This) };
+}
+
+/// Runs a function that encodes one state for a successor of this release.
+pub fn for_release<T>(reader: Release, code: impl FnOnce() -> T) -> T {
+    READER.set(reader);
+    let result = code();
+    READER.set(Release::This);
+    result
+}
+
+/// Returns whether a field that is new in this release must be left out.
+pub fn is_for_last_release<T>(_field: &T) -> bool {
+    READER.get() == Release::Last
+}
 
 pub fn encode(state: &impl Serialize) -> io::Result<Vec<u8>> {
     rmp_serde::to_vec_named(state).map_err(io::Error::other)
@@ -125,6 +152,21 @@ mod tests {
             count: u64,
         }
         assert_eq!(read_as(), Ok(vec![After { is_new: false, holder: Some(2), count: 1 }]));
+    }
+
+    #[test]
+    fn a_new_field_is_left_out_for_the_last_release() {
+        #[derive(Serialize)]
+        struct After {
+            count: u32,
+            taker: Option<u32>,
+            #[serde(skip_serializing_if = "is_for_last_release")]
+            is_new: bool,
+        }
+        let state = After { count: 1, taker: None, is_new: true };
+        let read = |reader| decode::<Before>(&for_release(reader, || encode(&state)).unwrap()).ok();
+        assert_eq!(read(Release::Last), Some(Before { count: 1, taker: None }));
+        assert_eq!(read(Release::This), None);
     }
 
     #[test]

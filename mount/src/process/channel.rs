@@ -22,7 +22,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
 use znodefs_mount_core::kernel::{NO_PROCESS, RawPid};
-use znodefs_mount_core::state::{decode, encode};
+use znodefs_mount_core::state::{Release, decode, encode};
 
 use crate::caller::namespaces::abstract_sockets;
 use crate::kernel::system;
@@ -45,6 +45,10 @@ pub(super) fn listen(device: (u32, u32)) -> io::Result<UnixListener> {
     listener.set_nonblocking(true)?;
     UnixListener::from_std(listener)
 }
+
+/// What a successor sends after its time limit. A mount of 0.13 sends only the first byte, and needs
+/// it to send [shared](znodefs_mount_core::state::shared) values. It ignores the second.
+const THIS_RELEASE: [u8; 2] = [1, 14];
 
 /// A blocking connection between a predecessor and its successor.
 pub(super) struct Channel(UnixStream);
@@ -115,16 +119,19 @@ impl Channel {
         system::receive(&mut self.receive_bytes()?.as_slice())
     }
 
-    /// Asks for the take-over, and says how long the mount may take to quiesce. The byte after the
-    /// limit tells a mount of 0.13 to send [shared](znodefs_mount_core::state::shared) values.
+    /// Asks for the take-over, and says how long the mount may take to quiesce.
     pub(super) fn send_limit(&self, limit: Duration) -> io::Result<()> {
         let mut bytes = encode(&limit)?;
-        bytes.push(1);
+        bytes.extend(THIS_RELEASE);
         self.send_bytes(&bytes).map_err(explain)
     }
 
-    pub(super) fn receive_limit(&self) -> io::Result<Duration> {
-        decode(&self.receive_bytes()?)
+    /// Also returns the release of the successor. A later one reads the state of this one.
+    pub(super) fn receive_limit(&self) -> io::Result<(Duration, Release)> {
+        let bytes = self.receive_bytes()?;
+        let limit: Duration = decode(&bytes)?;
+        let is_last = bytes.len() < encode(&limit)?.len() + THIS_RELEASE.len();
+        Ok((limit, if is_last { Release::Last } else { Release::This }))
     }
 
     pub(super) fn send(&self, message: impl Serialize) -> io::Result<()> {

@@ -13,7 +13,7 @@ use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use znodefs_client::{Client, ConnectString, Operations, SessionState};
-use znodefs_mount_core::state::shared;
+use znodefs_mount_core::state::{Release, for_release, shared};
 
 use super::{Fixed, Handover, Identities, Offer, VERSION};
 use crate::fuse::Served;
@@ -37,6 +37,7 @@ const EXIT_LIMIT: Duration = Duration::from_secs(5);
 pub(in crate::process) struct TakeOverRequest {
     channel: Channel,
     quiesce_limit: Duration,
+    release: Release,
 }
 
 /// Listens for successors.
@@ -112,8 +113,8 @@ impl TakeOverListener {
             tokio::task::spawn_blocking(move || {
                 channel.greet(Ok(VERSION)).ok()?;
                 channel.send(offer).ok()?;
-                let quiesce_limit = channel.receive_limit().ok()?;
-                requests.send(TakeOverRequest { channel, quiesce_limit }).ok()
+                let (quiesce_limit, release) = channel.receive_limit().ok()?;
+                requests.send(TakeOverRequest { channel, quiesce_limit, release }).ok()
             });
         }
     }
@@ -129,7 +130,7 @@ pub(in crate::process) async fn hand_over(
 ) -> bool {
     let (report, outcome) = oneshot::channel();
     tokio::spawn(async move {
-        let TakeOverRequest { channel, quiesce_limit } = request;
+        let TakeOverRequest { channel, quiesce_limit, release } = request;
         let successor = channel.peer();
         let _quiesced = match quiesce(&mount, quiesce_limit, &wake_mount).await {
             Ok(quiesced) => quiesced,
@@ -138,7 +139,7 @@ pub(in crate::process) async fn hand_over(
                 return tracing::warn!(successor, %error, "take-over failed; continuing");
             }
         };
-        if let Err(error) = transfer(&channel, &mount) {
+        if let Err(error) = transfer(&channel, release, &mount) {
             return tracing::warn!(successor, %error, "take-over failed; continuing");
         }
         tracing::info!(successor, "handed the mount over; exiting");
@@ -219,7 +220,7 @@ fn max_time_without_pings(client: &Client) -> Duration {
     client.negotiated_timeout() / 2
 }
 
-fn transfer(channel: &Channel, mount: &ServingMount) -> io::Result<()> {
+fn transfer(channel: &Channel, release: Release, mount: &ServingMount) -> io::Result<()> {
     // No ping is sent during the transfer, so all steps share one deadline.
     let deadline = Instant::now() + max_time_without_pings(&mount.client);
     let limit_next = || {
@@ -238,7 +239,9 @@ fn transfer(channel: &Channel, mount: &ServingMount) -> io::Result<()> {
     // abandoned encoding runs on beside the tasks, but only reads.
     let handover = Handover { ticket, position, mount: mount.served.save() };
     let limit = deadline.saturating_duration_since(Instant::now()) / 2;
-    let sent = channel.within(limit, move |channel| shared::scope(|| channel.send(handover)))?;
+    let sent = channel.within(limit, move |channel| {
+        for_release(release, || shared::scope(|| channel.send(handover)))
+    })?;
     sent.ok_or_else(|| {
         io::Error::other(format!(
             "cannot send the state within {limit:.1?}, and a longer pause would endanger the \
