@@ -93,6 +93,11 @@ pub(crate) fn key_revoked() -> Errno {
     Errno::from_i32(libc::EKEYREVOKED)
 }
 
+/// Nor does it have one for `ETIME`.
+pub(crate) fn timer_expired() -> Errno {
+    Errno::from_i32(libc::ETIME)
+}
+
 /// Fails with an errno unless a condition holds.
 pub(crate) fn require(condition: bool, errno: Errno) -> Result<()> {
     if condition { Ok(()) } else { Err(errno.into()) }

@@ -22,7 +22,7 @@ pub(crate) enum Act {
     /// The thread has looked the inode up as `NAME@eph` or the like, so the commits of its next
     /// open also cause inotify events for `NAME`. The record has no timeout: it lasts until that
     /// open or a lookup of `NAME`. If the thread opens a cached dentry `NAME` instead, watchers get
-    /// those events twice.
+    /// those events twice, and the write does not make a heartbeat of a file with a TTL.
     FoundBySuffix,
     /// The result of a `LOOKUP` also answers the `GETATTR` of the same stat(2), unless a watch
     /// event came between. A wrong guess costs a request, or gives an ACL that is 5 ms old.

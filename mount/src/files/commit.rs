@@ -450,7 +450,7 @@ impl Committer {
     /// Returns whether the kernel's inotify events for a handle carry another name than its
     /// znode's, as after an open with a suffix or a remote rename.
     fn has_other_name(&self, file: &FileHandle) -> bool {
-        file.has_other_name.load(Ordering::Relaxed) || self.cache.lock().is_misreported(file.inode)
+        file.was_opened_under_other_name() || self.cache.lock().is_misreported(file.inode)
     }
 
     /// Returns whether the file was locked through this open file, or created as `NAME@fd`.
@@ -522,6 +522,7 @@ impl Committer {
             Value { data: content.data.clone().unwrap_or_default(), version: content.stat.version };
         self.cache.lock().record(Outcome::Committed(sent_at, inode, content.clone()));
         self.incomplete.lock().kept(&inode.path, &inode.znode.stat, content.stat.mzxid);
+        self.note_renewal(file, inode);
 
         for other in self.files.of(file.inode) {
             other.state().sibling_committed(commit, &inode.znode.stat, &content.stat);

@@ -162,6 +162,10 @@ impl FileHandle {
         self.has_other_name.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn was_opened_under_other_name(&self) -> bool {
+        self.has_other_name.load(Ordering::Relaxed)
+    }
+
     /// Returns whether to log that a write exceeds the size limit: only once for each handle, so
     /// that a loop of writes does not flood the log.
     pub(crate) fn logs_limit(&self) -> bool {

@@ -22,6 +22,7 @@ use super::estale::is_by_path;
 use super::files::{self, commit};
 use super::lifetimes::is_of_other_holder;
 use super::lookup::refresh::{in_place, refresh};
+use super::names::ttl;
 use super::{Filesystem, area, lookup};
 use crate::caller::Caller;
 use crate::failure::{Result, require};
@@ -176,12 +177,14 @@ async fn truncate(fs: &Filesystem, caller: Caller, resolved: &Inode, size: u64) 
     require(!inode.shape.is_directory(), Errno::EISDIR)?;
     fs.access.check(caller, &inode, want::WRITE).await?;
 
+    ttl::learn(fs, &inode.path, &inode.znode);
     let changes = Changes::truncation(usize::try_from(size).unwrap_or(usize::MAX));
     let content = fs
         .committer
         .send(number, &Target::of(&inode), &Commit::Modify { changes, base: None })
         .await?;
 
+    ttl::note_set_data(fs, caller, &inode);
     fs.cache.lock().record(Outcome::Shown(number, &content));
     for mut state in fs.files.of(number).iter().map(|file| file.state()) {
         if state.mode().write
@@ -214,6 +217,7 @@ async fn touch(fs: &Filesystem, caller: Caller, resolved: &Inode) -> Result<()> 
         return Box::pin(set_times(fs, caller, resolved, change)).await;
     }
 
+    ttl::learn(fs, &inode.path, &inode.znode);
     let target = Target::of(&inode);
     let (content, same_acl) =
         tokio::join!(fs.tree.content_of(&target), Box::pin(acl_to_set_again(fs, &inode)));
@@ -232,6 +236,7 @@ async fn touch(fs: &Filesystem, caller: Caller, resolved: &Inode) -> Result<()> 
 
     // A version conflict needs no retry: the concurrent write has updated the mtime.
     if let Some(touched) = touched? {
+        ttl::note_set_data(fs, caller, &inode);
         fs.committer.incomplete.lock().kept(&inode.path, &stat, touched.stat.mzxid);
         fs.cache.lock().relay(&inode.path, Relayed::Attributes);
         for file in &files {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use fuser::Errno;
 use znodefs_file_view::metadata::{HOLDER_ELSEWHERE, as_lock_area, is_lock_area};
 use znodefs_mount_core::cache::{Dentry, Inode};
+use znodefs_mount_core::files::expiring;
 use znodefs_mount_core::files::open_file::{OpenFile, OpenMode};
 use znodefs_mount_core::kernel::{InodeNo, RawPid, ThreadId};
 use znodefs_mount_core::metadata::{Created, Expiry, Metadata};
@@ -23,6 +24,7 @@ use super::lifetimes::{has_other_ttl, suffix_within};
 use super::lock_znode::{self, NewZnode};
 use super::lookup::refresh::{NO_INODE, in_place, refresh};
 use super::lookup::{LookupReply, directory_to_change, entry, lookup};
+use super::names::ttl;
 use super::{Filesystem, area};
 use crate::cache::recent::Act;
 use crate::caller::Caller;
@@ -100,17 +102,8 @@ impl NewFile<'_> {
         self.exclusive && !self.inherits_ttl
     }
 
-    /// Gives a file without a suffix the lifetime of an expired one with its name.
-    fn inherit_lifetime(&mut self, fs: &Filesystem) {
-        let path = path::join(&self.directory.path, &self.znode_name);
-        self.suffix.ephemeral = fs.locks.has_expired(&path);
-        let may_be_lock = self.exclusive && is_lock_area(&self.directory.znode.acl);
-        let is_file = self.mode & libc::S_IFMT == libc::S_IFREG;
-        if is_file && !self.suffix.ephemeral && !may_be_lock {
-            let (directory, now) = (self.directory.czxid(), fs.tree.now());
-            self.suffix.time_to_live = fs.cache.lock().expiring().inherited(&path, directory, now);
-            self.inherits_ttl = self.suffix.time_to_live.is_some();
-        }
+    fn path(&self) -> String {
+        path::join(&self.directory.path, &self.znode_name)
     }
 
     /// Turns an exclusive creation without a suffix into a lock if its directory is a lock area.
@@ -118,8 +111,9 @@ impl NewFile<'_> {
         let is_in_area = is_lock_area(&directory.acl);
         self.is_area_lock = is_in_area && area::takes_lock(fs, caller).await;
         self.is_area = is_in_area && !self.is_area_lock && self.is_directory();
-        self.suffix.ephemeral = self.is_area_lock;
-        self.suffix.container = self.is_area_lock && self.is_directory();
+        let container = self.is_area_lock && self.is_directory();
+        self.suffix = Suffix { ephemeral: self.is_area_lock, container, ..Suffix::default() };
+        self.inherits_ttl = false;
     }
 
     /// Returns the lock that the creation asks for. `> web1@eph` and `mkdir -p web1@eph` accept an
@@ -379,7 +373,7 @@ async fn create_in_place(
         check_not_copied(fs, caller, &new.directory, new.requested, creation).await?;
     }
     if is_plain && !new.is_directory() {
-        new.inherit_lifetime(fs);
+        new.suffix.ephemeral = fs.locks.has_expired(&new.path());
     }
     if new.suffix == Suffix::default() && new.exclusive {
         let reported = fs.cache.reported_state(&new.directory.path);
@@ -387,7 +381,8 @@ async fn create_in_place(
         let known = known.unwrap_or_else(|| new.directory.znode.clone());
         new.apply_lock_area(fs, caller, &known).await;
         new.parent = Target::with_acl(&new.directory.path, &known.stat);
-        if let Some(created) = create_znode(fs, caller, new).await.unless(ErrorCode::BadVersion)? {
+        let created = create_with_old_ttl(fs, caller, new).await;
+        if let Some(created) = created.unless(ErrorCode::BadVersion)? {
             return Ok(created);
         }
 
@@ -397,7 +392,38 @@ async fn create_in_place(
         new.parent = Target::of(&present);
         new.directory = present;
     }
-    create_znode(fs, caller, new).await
+    create_with_old_ttl(fs, caller, new).await
+}
+
+/// Like [`create_znode`]. A regular file without a suffix gets the TTL of an expired heartbeat with
+/// its name, and is refused after any other expired TTL.
+async fn create_with_old_ttl(
+    fs: &Filesystem,
+    caller: Caller,
+    new: &mut NewFile<'_>,
+) -> Result<Option<NewEntry>> {
+    if new.suffix == Suffix::default() && new.mode & libc::S_IFMT == libc::S_IFREG {
+        let (directory, path) = (&new.directory, new.path());
+        let is_refused = || ttl::new_file(fs, directory, &path) == expiring::NewFile::Refused;
+        if is_refused() {
+            // Another client may have taken the name, or have renewed the old file.
+            Box::pin(fs.tree.catch_up()).await?;
+            if let Some(stat) = Box::pin(fs.tree.probe(&path)).await? {
+                fs.cache.lock().found_existing(&path);
+                fs.cache.lock().expiring().found(&path, stat.czxid);
+                if is_refused() {
+                    return Ok(None);
+                }
+            }
+        }
+        new.suffix.time_to_live = ttl::inherited(fs, directory, &path)?;
+        new.inherits_ttl = new.suffix.time_to_live.is_some();
+    }
+    let created = create_znode(fs, caller, new).await?;
+    if new.inherits_ttl && created.is_some() {
+        fs.cache.lock().expiring().written_plainly(&new.path());
+    }
+    Ok(created)
 }
 
 /// Creates the znode and its inode. Returns `None` if the znode exists.

@@ -7,7 +7,6 @@ pub(crate) mod stop;
 pub(crate) mod unread;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::Errno;
@@ -28,6 +27,7 @@ use super::access::want;
 use super::lifetimes::is_of_other_holder;
 use super::lookup::refresh::refresh;
 use super::lookup::{request_content, update_inode};
+use super::names::ttl;
 use super::{Filesystem, area};
 use crate::cache::recent::Act;
 use crate::caller::Caller;
@@ -163,9 +163,7 @@ async fn try_open(
     let fences =
         if mode.truncate { Some(fs.committer.fences_of(caller.thread).await) } else { None };
     if mode.write {
-        let changed = Duration::from_millis(inode.znode.stat.mtime.try_into().unwrap_or(0));
-        let age = fs.cache.since_epoch().saturating_sub(changed);
-        fs.cache.lock().expiring().learn(&inode.path, &inode.znode, fs.tree.now(), age);
+        ttl::learn(fs, &inode.path, &inode.znode);
     }
     let opened = add(fs, &inode, OpenFile::new(mode, opener, content.or(replaced)));
     if let Some((file, fences)) = fs.files.get(opened.handle).zip(fences) {

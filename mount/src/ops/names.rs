@@ -2,6 +2,7 @@
 //! that path.
 
 pub(crate) mod renamed_locks;
+pub(crate) mod ttl;
 
 use std::ffi::OsStr;
 use std::sync::Arc;

@@ -389,6 +389,8 @@ impl Removal {
         };
 
         fs.cache.lock().record(Outcome::Deleted(asked, &self.path));
+        // A deletion that counts as remote would pass for an expiry if the TTL has just run out.
+        fs.cache.lock().expiring().forget(&self.path);
         if let Some(lock) = ended {
             fs.committer.end_lock(&lock).await;
         }

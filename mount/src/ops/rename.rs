@@ -35,9 +35,10 @@ use super::Filesystem;
 use super::lookup::directory_to_change;
 use super::lookup::refresh::refresh_all;
 use super::names::renamed_locks::around_rename;
+use super::names::ttl;
 use super::remove::save_content;
 use crate::caller::Caller;
-use crate::failure::{Attempt, Failure, Result};
+use crate::failure::{Attempt, Failure, Result, timer_expired};
 use crate::files::commit::CommitContext;
 use crate::tree::catch_up::has_caught_up;
 use check::{CacheUse, CheckedNames};
@@ -180,6 +181,10 @@ async fn try_rename(
         return Ok(Attempt::Retry);
     }
 
+    if let Some(target) = plan.kept_target() {
+        ttl::learn(fs, &to.path, target);
+    }
+
     // Until the cache knows the new paths, a request with an old path would take its file for
     // deleted. So lookups and opens wait for `barriers`. A commit that gets `NoNode` waits for
     // `renaming`.
@@ -210,6 +215,6 @@ fn note_names_taken(fs: &Filesystem, [from, to]: [&Name; 2], kind: RenameKind, z
 /// Returns whether the mount may have derived an error from outdated state, so that the rename is
 /// worth a retry after catching up.
 fn may_be_outdated(failure: &Failure) -> bool {
-    [Errno::ENOENT, Errno::EEXIST, Errno::EISDIR, Errno::ENOTDIR, Errno::ENOTEMPTY]
+    [Errno::ENOENT, Errno::EEXIST, Errno::EISDIR, Errno::ENOTDIR, Errno::ENOTEMPTY, timer_expired()]
         .contains(&failure.errno())
 }

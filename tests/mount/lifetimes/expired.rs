@@ -1,6 +1,11 @@
-//! Files whose TTL has ended: their names keep it, and a slow job's output is still stored.
+//! Names whose TTL has ended: a heartbeat gets it again, other files are refused, and a slow job's
+//! output is still stored.
 
-use znodefs_tests::{Mount, Server, WireClient, Znoded};
+use znodefs_tests::{
+    Feature, LastRelease, Mount, Proxy, Server, WireClient, Znoded, binary, wait_until,
+};
+
+use super::SOON;
 
 const GONE: &str = "gone() { while [ -e $1 ]; do sleep 0.05; done; }";
 
@@ -10,20 +15,96 @@ fn start() -> (Znoded, Mount, Mount) {
     (server, here, there)
 }
 
+/// Commands that give the name `$f` to a regular file without a suffix.
+const WRITES: [&str; 5] =
+    ["touch $f", "date > $f", "date > t; cp t $f", "date > t; mv t $f", "$ZNODE fs write $f date"];
+
+fn with_znode(mount: Mount) -> Mount {
+    mount.with_shell(|shell| shell.variable("ZNODE", binary("znode").display()))
+}
+
 #[test]
-fn an_expired_name_keeps_its_ttl_until_it_is_removed() {
+fn a_file_without_a_suffix_is_refused_until_the_expired_name_is_removed() {
+    let (_server, here, _) = start();
+    let mut here = with_znode(here);
+    // A write with the suffix makes no heartbeat, and nothing makes one of a lock.
+    let create = "touch ban@ttl=2s; touch ban@ttl=2s; date >> ban@ttl=2s; date > t; cp t ban@ttl=2s
+        python3 -c 'import os, sys; os.utime(sys.argv[1])' ban@ttl=2s
+        (set -C; date > lock@ttl=2s); touch lock; mkdir held@ttl=2s; touch held";
+    here.sh(&format!("{GONE}; set -e; {create}; gone ban; gone lock; gone held")).ok();
+    for name in ["ban", "lock", "held"] {
+        for write in WRITES {
+            here.sh(&format!("f={name}; {write}")).fails("Timer expired");
+        }
+    }
+    here.process().wait_for_log("or run 'rm -f' on the name first");
+    let free = "rm -f ban lock held t; date | tee ban lock held";
+    let later = "date > later@ttl=3s; gone later; ls -A";
+    let left = here.sh(&format!("{GONE}; {{ {free}; }} > /dev/null; {later}"));
+    assert_eq!(left.ok(), "ban\nheld\nlock\nzookeeper\n");
+}
+
+#[test]
+fn the_holder_that_looks_for_its_expired_lock_does_not_make_it_permanent() {
+    let (_server, here, _) = start();
+    here.sh(&format!("{GONE}; mkdir lock@ttl=100ms; gone lock; touch lock")).fails("Timer expired");
+}
+
+#[test]
+fn a_heartbeat_gets_its_ttl_again_until_it_is_removed() {
     let (_server, here, there) = start();
-    let create = "for f in touched written copied moved removed; do date > $f@ttl=1s; done
-        (set -C; date > lock@ttl=1s); date > broken@ttl=1h; date > source";
-    here.sh(create).ok();
-    there.sh("sync -d .; rm broken").ok();
-    let again = "for f in touched written copied moved removed lock broken; do gone $f; done
-        rm -f removed; for f in removed lock broken; do date > $f; done
-        touch touched; date > written; cp source copied; mv source moved";
-    here.sh(&format!("{GONE}; {again}")).ok();
-    let left =
-        here.sh(&format!("{GONE}; for f in touched written copied moved; do gone $f; done; ls"));
-    assert_eq!(left.ok(), "broken\nlock\nremoved\nzookeeper\n");
+    let (here, there) = (with_znode(here), with_znode(there));
+    let each = WRITES.iter().enumerate().map(|(n, write)| format!("f={n}; {write}\n"));
+    let each = each.collect::<String>();
+    let expire = "for f in 0 1 2 3 4; do gone $f; done";
+    there.sh("for f in 0 1 2 3 4; do date > $f@ttl=3s; done").ok();
+    here.sh(&format!("{GONE}; set -e; sync -d .; {each}{expire}; {each}{expire}; {each}")).ok();
+    here.sh(&format!("{GONE}; rm -f 0; date > 0; gone 1; gone 4; test -e 0")).ok();
+}
+
+#[test]
+fn other_kinds_of_znodes_take_an_expired_name() {
+    let (server, here, _) = start();
+    let expire = "mkdir run; setfattr -n user.znode.locks -v 1 run
+        for f in dir link eph ttl moved run/lock run/copy; do : > $f@ttl=100ms; gone $f; done";
+    let take = "mkdir dir; ln -s dir link; date > eph@eph; date > ttl@ttl=1h
+        date > t@ttl=1h; mv t moved; (set -C; date > run/lock)";
+    here.sh(&format!("{GONE}; set -e; {expire}; {take}")).ok();
+    let lock = WireClient::connect(&server.address()).stat("/run/lock").unwrap();
+    assert_ne!(lock.ephemeral_owner.0, 0);
+    here.sh("cp ttl run/copy").fails("Timer expired");
+}
+
+#[test]
+fn a_name_is_free_once_another_host_has_created_it_even_during_an_outage() {
+    let server = Znoded::configured("extendedTypesEnabled=true", "");
+    let link = Proxy::of(&server.address());
+    let (here, there) = (Mount::of(link.address(), &[]), server.mount(&[]));
+    let mut client = WireClient::connect(&server.address());
+    here.sh(&format!("{GONE}; : > seen@ttl=100ms; gone seen; date > broken@ttl=1h")).ok();
+    there.sh("sync -d .; date > seen; rm seen broken").ok();
+    here.sh("sync -d .; date > missed@ttl=1s").ok();
+    link.cut();
+    wait_until("the file expires", SOON, || client.stat("/missed").is_none());
+    there.sh("sync -d .; date > missed").ok();
+    link.mend();
+    here.sh("sync -d .; cat missed").ok();
+    there.sh("rm missed").ok();
+    let later = "date > later@ttl=2s; gone later; ls";
+    let left = here.sh(&format!("{GONE}; sync -d .; touch seen broken missed; {later}"));
+    assert_eq!(left.ok(), "broken\nmissed\nseen\nzookeeper\n");
+}
+
+#[test]
+fn a_caller_that_the_mount_cannot_see_frees_a_name_by_creating_and_removing_it() {
+    if !Feature::PidNamespaces.is_available() {
+        return;
+    }
+    let server = Znoded::configured("extendedTypesEnabled=true", "");
+    let mount = Mount::in_pid_namespace(&server.address(), &[]);
+    mount.sh(&format!("{GONE}; for f in a b; do : > $f@ttl=100ms; gone $f; done")).ok();
+    mount.sh("rm -f a; touch a").fails("Timer expired");
+    mount.sh("touch a@ttl=1h b@ttl=1h && rm a b@ttl=1h && touch a b").ok();
 }
 
 #[test]
@@ -36,13 +117,26 @@ fn neither_a_new_directory_nor_a_link_gets_an_old_ttl() {
     assert_eq!(here.sh(&format!("{GONE}; {expire}; {again}; {later}")).ok(), "a\nb\n");
 }
 
+const EXPIRE_BOTH: &str = "date > ban@ttl=1s; date > beat@ttl=2s; touch beat; gone ban; gone beat";
+
 #[test]
-fn a_take_over_keeps_the_ttl_of_an_expired_name() {
+fn a_take_over_keeps_the_expired_names() {
     let (server, mut here, _) = start();
-    here.sh(&format!("{GONE}; date > beat@ttl=1s; gone beat")).ok();
+    here.sh(&format!("{GONE}; {EXPIRE_BOTH}")).ok();
     here.take_over(&[&server.address()]);
-    here.sh(&format!("{GONE}; touch beat; gone beat")).ok();
-    assert!(WireClient::connect(&server.address()).stat("/beat").is_none());
+    here.sh("touch ban").fails("Timer expired");
+    here.sh(&format!("{GONE}; touch beat && gone beat")).ok();
+}
+
+#[test]
+fn the_last_release_hands_over_no_heartbeats() {
+    let Some(release) = LastRelease::find() else { return };
+    let (server, mut here, _) = start();
+    here.sh(&format!("{GONE}; {EXPIRE_BOTH}")).ok();
+    here.take_over_by(&release.binary("znode-mount"), &[&server.address()]);
+    here.take_over(&[&server.address()]);
+    here.sh("touch ban").fails("Timer expired");
+    here.sh("touch beat").fails("Timer expired");
 }
 
 #[test]

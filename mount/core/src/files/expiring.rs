@@ -1,5 +1,8 @@
-//! Remembers the files with a TTL that this mount has written, so that a file which is created
-//! again after it has expired gets the same TTL. Locks are not tracked. No I/O; time is an input.
+//! Remembers the znodes with a TTL that this mount has written, to decide what becomes of a new file
+//! that gets such a name after the expiry, and has no suffix. No I/O; time is an input.
+//!
+//! The new file may be a late renewal, or be meant to last, and either guess would be silently wrong
+//! for some script. So it is refused, unless this mount has renewed the old one without a suffix too.
 //!
 //! Servers do not report why a znode was deleted. If the deletion comes before the TTL can have run
 //! out, a client has removed the file, and its TTL is forgotten. Any later deletion counts as an
@@ -35,23 +38,46 @@ pub struct ExpiringFile {
     ends: Duration,
     /// Whether a watch event has reported that.
     has_expired: bool,
+    #[serde(default, skip_serializing_if = "crate::state::is_for_last_release")]
+    purpose: Purpose,
+}
+
+/// What the mount has seen of the use of a znode with a TTL.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum Purpose {
+    /// A file that this mount has not renewed under its plain name.
+    #[default]
+    Unknown,
+    /// A file that it has.
+    Heartbeat,
+    /// A lock, or a znode without the metadata that would tell. The mount never creates it again.
+    Lock,
+}
+
+/// What becomes of a new file without a suffix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewFile {
+    Permanent,
+    Inherits(Duration),
+    Refused,
 }
 
 #[derive(Clone, Copy)]
 enum Write {
-    /// Has the TTL of the new znode, if it is such a file.
-    Creates(Option<Duration>),
+    /// Has the TTL of the new znode, if it has one.
+    Creates(Option<(Duration, Purpose)>),
     Renews,
     Removes,
 }
 
-fn time_to_live(znode: &Znode) -> Option<Duration> {
-    match Metadata::of(&znode.acl).expiry? {
-        Expiry::TimeToLive { milliseconds } if znode.is_renewable() => {
-            Some(Duration::from_millis(milliseconds.try_into().ok()?))
-        }
-        _ => None,
+impl Purpose {
+    fn of(znode: &Znode) -> Purpose {
+        if znode.is_renewable() { Purpose::Unknown } else { Purpose::Lock }
     }
+}
+
+fn duration(milliseconds: i64) -> Duration {
+    Duration::from_millis(milliseconds.try_into().unwrap_or(0))
 }
 
 impl Default for ExpiringFiles {
@@ -71,17 +97,22 @@ impl ExpiringFiles {
         self.files.peek(path).is_some_and(|file| file.ends <= now)
     }
 
-    /// Returns the TTL for a new file with a free name, in a directory with this czxid. The names in a
-    /// directory are removed with it, so a newer directory has none to hand down.
-    pub fn inherited(&self, path: &str, directory: Zxid, now: Duration) -> Option<Duration> {
-        let file = self.files.peek(path).filter(|file| directory <= file.czxid)?;
-        self.is_due(path, now).then_some(file.time_to_live)
+    /// Decides about a new file with a free name, in a directory with this czxid. The names in a
+    /// directory are removed with it, so a newer directory has no expired ones.
+    pub fn new_file(&self, path: &str, directory: Zxid, now: Duration) -> NewFile {
+        let known =
+            self.files.peek(path).filter(|file| directory <= file.czxid && file.ends <= now);
+        known.map_or(NewFile::Permanent, |file| match file.purpose {
+            Purpose::Heartbeat => NewFile::Inherits(file.time_to_live),
+            Purpose::Unknown | Purpose::Lock => NewFile::Refused,
+        })
     }
 
-    /// Returns the TTL of a znode if the mount has seen it expire, and no other take its name.
+    /// Returns the TTL of a file that is no lock, if the mount has seen it expire, and no other take
+    /// its name.
     pub fn expired(&self, path: &str, czxid: Zxid) -> Option<Duration> {
-        let file = self.files.peek(path).filter(|file| file.has_expired && file.czxid == czxid);
-        file.map(|file| file.time_to_live)
+        let file = self.files.peek(path).filter(|file| file.has_expired && file.czxid == czxid)?;
+        (file.purpose != Purpose::Lock).then_some(file.time_to_live)
     }
 
     /// Returns the paths whose deletion the mount must notice.
@@ -92,12 +123,29 @@ impl ExpiringFiles {
     /// Records a file that this mount writes, and that was last changed `age` before `now`.
     pub fn learn(&mut self, path: &str, znode: &Znode, now: Duration, age: Duration) {
         let czxid = znode.stat.czxid;
-        if let Some(time_to_live) = time_to_live(znode)
+        if let Some(Expiry::TimeToLive { milliseconds }) = Metadata::of(&znode.acl).expiry
             && self.files.peek(path).is_none_or(|known| known.czxid < czxid)
         {
+            let (time_to_live, purpose) = (duration(milliseconds), Purpose::of(znode));
             let ends = (now + time_to_live).saturating_sub(age);
-            self.files
-                .put(path.into(), ExpiringFile { czxid, time_to_live, ends, has_expired: false });
+            let file = ExpiringFile { czxid, time_to_live, ends, has_expired: false, purpose };
+            self.files.put(path.into(), file);
+        }
+    }
+
+    /// Records that this mount has written a file under its name without a suffix.
+    pub fn written_plainly(&mut self, path: &str) {
+        if let Some(file) = self.files.peek_mut(path)
+            && file.purpose == Purpose::Unknown
+        {
+            file.purpose = Purpose::Heartbeat;
+        }
+    }
+
+    /// Records that a path has a znode with this czxid. No watch event may have reported its creation.
+    pub fn found(&mut self, path: &str, czxid: Zxid) {
+        if self.files.peek(path).is_some_and(|known| known.czxid < czxid) {
+            self.forget(path);
         }
     }
 
@@ -147,7 +195,8 @@ impl ExpiringFiles {
             {
                 let null_data = Some(create.data.is_none());
                 let znode = Znode { stat: Stat::default(), acl: create.acl[..].into(), null_data };
-                return vec![(create.path.into(), Write::Creates(time_to_live(&znode)))];
+                let lifetime = (duration(create.ttl_ms), Purpose::of(&znode));
+                return vec![(create.path.into(), Write::Creates(Some(lifetime)))];
             }
             Request::Create(create) => (create.path, Write::Creates(None)),
             Request::SetData { path, .. } => (*path, Write::Renews),
@@ -162,9 +211,15 @@ impl ExpiringFiles {
         let end_of = |time_to_live| sent.map_or(Duration::ZERO, |sent| sent + time_to_live);
         for (path, write) in writes {
             match write {
-                Write::Creates(Some(time_to_live)) => {
+                Write::Creates(Some((time_to_live, purpose))) => {
                     let ends = end_of(time_to_live);
-                    let file = ExpiringFile { czxid: zxid, time_to_live, ends, has_expired: false };
+                    let file = ExpiringFile {
+                        czxid: zxid,
+                        time_to_live,
+                        ends,
+                        has_expired: false,
+                        purpose,
+                    };
                     self.files.put(path, file);
                 }
                 Write::Renews => {
@@ -220,7 +275,7 @@ mod tests {
 
     #[test]
     fn only_a_deletion_after_the_time_is_an_expiry() {
-        for (events, is_inherited, has_expired) in [
+        for (events, is_remembered, has_expired) in [
             (&[(Deleted, 10)][..], true, true),
             (&[], true, false),
             (&[(Deleted, 9)], false, false),
@@ -233,14 +288,11 @@ mod tests {
             for (kind, second) in events {
                 report(&mut files, *kind, *second);
             }
-            assert_eq!(
-                files.inherited("/f", Zxid(1), 10 * TTL),
-                is_inherited.then_some(TTL),
-                "{events:?}"
-            );
+            let expected = if is_remembered { NewFile::Refused } else { NewFile::Permanent };
+            assert_eq!(files.new_file("/f", Zxid(1), 10 * TTL), expected, "{events:?}");
             assert_eq!(files.expired("/f", Zxid(7)), has_expired.then_some(TTL), "{events:?}");
             assert_eq!(files.expired("/f", Zxid(6)), None);
-            assert_eq!(files.inherited("/f", Zxid(8), 10 * TTL), None);
+            assert_eq!(files.new_file("/f", Zxid(8), 10 * TTL), NewFile::Permanent);
         }
     }
 
@@ -256,8 +308,28 @@ mod tests {
     }
 
     #[test]
-    fn locks_and_failed_creations_are_not_recorded_and_old_names_are_forgotten() {
-        assert!(created(true, Some(Zxid(7))).is_empty() && created(false, None).is_empty());
+    fn a_plain_write_makes_a_heartbeat_of_a_file_but_not_of_a_lock() {
+        for (is_lock, expected) in [(false, NewFile::Inherits(TTL)), (true, NewFile::Refused)] {
+            let mut files = created(is_lock, Some(Zxid(7)));
+            files.written_plainly("/f");
+            report(&mut files, Deleted, 10);
+            assert_eq!(files.new_file("/f", Zxid(1), TTL), expected);
+            assert_eq!(files.expired("/f", Zxid(7)), (!is_lock).then_some(TTL));
+        }
+    }
+
+    #[test]
+    fn a_newer_znode_frees_the_name_without_an_event() {
+        let mut files = created(false, Some(Zxid(7)));
+        for (czxid, expected) in [(7, NewFile::Refused), (8, NewFile::Permanent)] {
+            files.found("/f", Zxid(czxid));
+            assert_eq!(files.new_file("/f", Zxid(1), TTL), expected);
+        }
+    }
+
+    #[test]
+    fn failed_creations_are_not_recorded_and_old_names_are_forgotten() {
+        assert!(created(false, None).is_empty());
         let mut files = created(false, Some(Zxid(7)));
         for number in 0..FILES_MAX.get() {
             files.recovered(&creation(&format!("/{number}"), false), Zxid(8));

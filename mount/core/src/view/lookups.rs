@@ -51,6 +51,7 @@ impl KernelView {
         path: &str,
         znode: Znode,
     ) -> Inode {
+        self.expiring_files.found(path, znode.stat.czxid);
         let inode = self.inodes.add_lookup(dentry, shape, path, znode);
         if self.is_announcing && record_seen(&mut self.announcer.announced, inode) {
             self.effects.wake();
@@ -84,6 +85,7 @@ impl KernelView {
         let Some(znode) = found.filter(|znode| !znode.is_abandoned()) else {
             return EntryKind::Gone;
         };
+        self.expiring_files.found(path, znode.stat.czxid);
         let shape = self.inodes.shape_of(dentry.parent, dentry.name, &znode);
         let is_current = is_small && !self.replies.has_changed(asked, path);
         if is_current && self.is_announcing && shape.is_name() {

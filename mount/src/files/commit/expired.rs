@@ -38,6 +38,13 @@ impl Committer {
             && self.cache.inode(file.inode).is_ok_and(|inode| self.outlives_ttl(file, &inode))
     }
 
+    /// Records that a handle has committed a file, which renews its TTL if it has one.
+    pub(super) fn note_renewal(&self, file: &FileHandle, inode: &Inode) {
+        if !file.was_opened_under_other_name() {
+            self.cache.lock().expiring().written_plainly(&inode.path);
+        }
+    }
+
     fn ttl_of_expired(&self, inode: &Inode) -> Option<Duration> {
         self.cache.lock().expiring().expired(&inode.path, inode.czxid())
     }
@@ -56,6 +63,7 @@ impl Committer {
         let creation =
             self.locks.guard_commit(fences, &inode.path, self.create_again(inode, commit));
         self.tree.bound_to(file.needs_session().then_some(session), creation).await?;
+        self.note_renewal(file, inode);
         self.commit_removed(file, inode, commit.clone());
         Ok(())
     }

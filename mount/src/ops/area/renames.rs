@@ -18,6 +18,7 @@ use super::{is_area, note_value, possible_lock};
 use crate::failure::Result;
 use crate::locks::Lifetime;
 use crate::ops::Filesystem;
+use crate::ops::names::ttl;
 
 /// Returns whether a lock directory stays a lock when it moves into a directory.
 pub(crate) fn may_move_directory(fs: &Filesystem, source: &MovedZnode, to: InodeNo) -> bool {
@@ -66,22 +67,22 @@ pub(crate) async fn adapt_lifetime(
     if becomes_ordinary {
         make_persistent(source);
     }
-    if inherit_lifetime(fs, source, (to, path), replaced) {
+    if inherit_lifetime(fs, source, (to, path), replaced)? {
         return Ok(Lifetime::Inherited);
     }
     Ok(if becomes_ordinary { Lifetime::BecomesPersistent } else { Lifetime::Continues })
 }
 
 /// Gives a file that is not ephemeral the lifetime of the name that it replaces, as in `sed -i member`.
-/// Returns whether its lifetime changes.
+/// Returns whether its lifetime changes. Fails if an expired TTL leaves the lifetime open.
 fn inherit_lifetime(
     fs: &Filesystem,
     source: &mut MovedZnode,
     (directory, path): (InodeNo, &str),
     replaced: Option<&Znode>,
-) -> bool {
+) -> Result<bool> {
     if source.stat.ephemeral_owner != SessionId(0) || source.is_directory() {
-        return false;
+        return Ok(false);
     }
     let has_ttl = Metadata::of(&source.acl).expiry.is_some();
     let (owner, marks) = match replaced {
@@ -92,22 +93,20 @@ fn inherit_lifetime(
             (fs.tree.session_id(), Metadata::default())
         }
         None if !has_ttl && !Metadata::of(&source.acl).is_link() => {
-            let Ok(directory) = fs.cache.inode(directory) else { return false };
-            let time_to_live =
-                fs.cache.lock().expiring().inherited(path, directory.czxid(), fs.tree.now());
+            let time_to_live = ttl::inherited(fs, &fs.cache.inode(directory)?, path)?;
             let Some(expiry) = Expiry::of(Suffix { time_to_live, ..Suffix::default() }) else {
-                return false;
+                return Ok(false);
             };
             (SessionId(0), Metadata { expiry: Some(expiry), ..Metadata::default() })
         }
-        _ => return false,
+        _ => return Ok(false),
     };
     // Only a lock takes the place of a lock in an area.
     if marks.has_area_lock_mark {
-        return false;
+        return Ok(false);
     }
     set_lifetime(source, owner, marks);
-    true
+    Ok(true)
 }
 
 /// Checks whether a rename has put another PID into a lock, as in `mv pid.tmp lock/pid`.

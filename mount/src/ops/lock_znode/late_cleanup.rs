@@ -3,7 +3,7 @@
 //! lock or a registration, and only the cleanup distinguishes the two. Fences do not depend on
 //! this.
 //!
-//! If a program tries to remove a file that has expired, the mount also forgets the TTL of that
+//! If a program tries to remove a znode that has expired, the mount also forgets the TTL of that
 //! name.
 
 use std::ffi::OsStr;
@@ -75,7 +75,10 @@ pub(crate) async fn note_lookup(
             .at(&path)
             .filter(|lock| lock.is_lost() && lock.excludes() && !registry.is_fenced(lock.id())))
     };
-    if removes.await || !Box::pin(fs.locks.held_by(thread, lost)).await.is_empty() {
+    if removes.await {
         give_back(fs, &path);
+    } else if !Box::pin(fs.locks.held_by(thread, lost)).await.is_empty() {
+        // The name keeps an expired TTL: `[ -e L ] || touch L` must not make the lock permanent.
+        fs.locks.ephemerals().given_back(&path);
     }
 }

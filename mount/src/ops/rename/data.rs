@@ -2,6 +2,7 @@
 //! directory's znode stays, and only its data moves.
 
 use fuser::Errno;
+use znodefs_mount_core::files::expiring::NewFile;
 use znodefs_mount_core::naming::DATA;
 use znodefs_mount_core::rename::{MovedZnode, RenameOperation, move_subtree};
 use znodefs_mount_core::znode::Shape;
@@ -11,6 +12,7 @@ use super::name::Name;
 use super::plan::{check_copyable, conditions_of, renamer};
 use crate::failure::{Attempt, Result, require};
 use crate::ops::Filesystem;
+use crate::ops::names::ttl;
 use crate::ops::remove::save_content;
 use crate::tree::Target;
 
@@ -47,6 +49,10 @@ pub(super) async fn try_move(
         }
         None => {
             require(to.shown != DATA, Errno::ENOENT)?;
+            // The data of a directory takes no TTL along, not even that of a heartbeat.
+            if ttl::new_file(fs, &fs.cache.inode(to.parent)?, &path) != NewFile::Permanent {
+                return Err(ttl::refusal(&path));
+            }
             let file = [MovedZnode {
                 stat: znodefs_wire::Stat { num_children: 0, ..source.stat },
                 ..source.clone()

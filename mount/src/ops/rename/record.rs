@@ -14,6 +14,7 @@ use super::name::Name;
 use super::plan::RenamePlan;
 use super::{numbers, permissions};
 use crate::caller::Caller;
+use crate::locks::Lifetime;
 use crate::ops::attributes::store;
 use crate::ops::{Filesystem, area};
 use crate::tree::Target;
@@ -42,6 +43,9 @@ pub(super) async fn finish(
     sent_at: Moment,
     stats: &NewStats,
 ) {
+    if matches!(plan.lifetime, Lifetime::Inherited) {
+        fs.cache.lock().expiring().written_plainly(&plan.to.path);
+    }
     if let Some(target) = plan.kept_target() {
         cache_new_value(fs, plan, sent_at, stats);
         store_moved(fs, plan.to, &target.stat, plan.source()).await;
