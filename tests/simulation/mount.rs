@@ -257,6 +257,7 @@ async fn simulate(settings: Settings, idle: Idle) -> Outcome {
     scripts::callers::run(&world, &idle, &mounts).await;
     scripts::old_names::run(&world, &idle, &mounts).await;
     scripts::shells::run(&world, &idle, &mounts[0]).await;
+    scripts::waiters::run(&world, &idle, &mounts).await;
     world.outcome(&mounts)
 }
 

@@ -1,6 +1,7 @@
 //! The queues of file locks at the servers. Each request waits in a [`LockQueue`] as a separate
 //! task.
 
+mod both_names;
 pub(crate) mod renames;
 pub(crate) mod take_over;
 
@@ -10,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use fuser::Errno;
+use futures_util::future::join_all;
 use lru::LruCache;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
@@ -19,13 +21,14 @@ use znodefs_client::{Error, Operations};
 use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_PROCESS, RawPid, RequestId, ThreadId};
 use znodefs_mount_core::locks::registry::{Lock, Registry};
 use znodefs_mount_core::locks::table::{LockKey, LockPlan, LockTable, Range, Unlocked};
-use znodefs_wire::ErrorCode;
+use znodefs_wire::{ErrorCode, path};
 
 use crate::caller::processes::{Processes, inspect_thread};
 use crate::caller::signals::interrupted;
 use crate::failure::{Failure, Result, require};
 use crate::kernel::mutex::{Mutex, MutexGuard, order};
 use crate::tree::Tree;
+use both_names::{Claimant, Grant};
 use take_over::{DuringOutage, TakeOverState, Waiter};
 
 /// The time between checks whether a process has closed a locked file.
@@ -140,16 +143,22 @@ impl Queues {
         format!("{}:{who}", self.shared.host)
     }
 
-    async fn queue_of(&self, znode_path: &str, process: RawPid) -> LockQueue<Tree> {
+    /// Returns the `PID:PROGRAM` of a process.
+    async fn describe(&self, process: RawPid) -> String {
         let command = inspect_thread(
             &self.shared.processes,
             ThreadId::main_of(process),
             |processes, thread| processes.command(thread),
         );
-        self.queue(znode_path, &format!("{process}:{}", command.await))
+        format!("{process}:{}", command.await)
     }
 
-    /// Locks the file of this znode. Other hosts see `process` as the holder.
+    async fn queue_of(&self, znode_path: &str, process: RawPid) -> LockQueue<Tree> {
+        self.queue(znode_path, &self.describe(process).await)
+    }
+
+    /// Locks the file of this znode. Other hosts see `process` as the holder. `present_path` returns
+    /// the path that the file has by then, unless it was removed.
     ///
     /// # Errors
     ///
@@ -162,6 +171,7 @@ impl Queues {
         waiter: Waiter,
         process: RawPid,
         terms: Option<LockTerms>,
+        present_path: impl Fn() -> Option<Arc<str>>,
     ) -> Result<()> {
         let LockRequest { key, range, mode, .. } = waiter.request;
         let plan = self.table().plan(key, range, mode);
@@ -177,19 +187,20 @@ impl Queues {
             LockPlan::Upgrade(held) => Some(held),
         };
 
-        let queue = match terms {
-            Some(LockTerms { who, limit }) if mode == LockMode::Shared => {
-                self.queue(znode_path, &who).with_limit(limit)
-            }
-            Some(LockTerms { who, .. }) => self.queue(znode_path, &who),
-            None => self.queue_of(znode_path, process).await,
+        let terms = match terms {
+            Some(terms) => terms,
+            None => LockTerms { who: self.describe(process).await, limit: 1 },
         };
-        let granted = self.acquire(queue.clone(), waiter, shared_before).await?;
+        let claimant = Claimant { queues: self, waiter, process, terms, present_path };
+        let Grant { first, present } = claimant.acquire(znode_path, shared_before).await?;
 
-        let contender = granted.clone();
-        let replaced = self.table().granted(key, process, range, mode, granted);
-        if replaced.as_ref() != Some(&contender) {
-            self.watch_contender(queue, key, contender);
+        let replaced = self.table().granted(key, process, range, mode, first.clone());
+        if replaced.as_ref() != Some(&first) {
+            self.watch_contender(key, first);
+        }
+        if let Some(present) = present {
+            self.table().renamed(key, present.clone());
+            self.watch_contender(key, present);
         }
         self.release(replaced).await;
         Ok(())
@@ -271,11 +282,10 @@ impl Queues {
 
     /// Deletes contenders, so that the next ones get the lock. One that another lock shares stays.
     pub(crate) async fn release(&self, contenders: impl IntoIterator<Item = LockTicket>) {
-        for held in contenders {
-            if !self.table().has(&held.contender) {
-                leave(&self.tree, held).await;
-            }
-        }
+        // They go out together, so that a waiter for two of the names does not find one still taken.
+        let unshared = contenders.into_iter().filter(|held| !self.table().has(&held.contender));
+        let deletions: Vec<_> = unshared.map(|held| leave(&self.tree, held)).collect();
+        join_all(deletions).await;
     }
 
     /// Polls until a process has closed a file that it has locked. Returns false if the lock ends
@@ -316,7 +326,8 @@ impl Queues {
     }
 
     /// Watches a contender that holds a lock, in case it is deleted.
-    fn watch_contender(&self, queue: LockQueue<Tree>, key: LockKey, held: LockTicket) {
+    fn watch_contender(&self, key: LockKey, held: LockTicket) {
+        let queue = self.queue_at(queue_path(&held).into(), UNKNOWN_HOLDER);
         let queues = self.clone();
         tokio::spawn(async move {
             loop {
@@ -373,7 +384,7 @@ impl Queues {
         let may_replace = queue.may_replace(&new, &old).await.unwrap_or(false);
         let is_replaced = may_replace && self.table().weakened(key, &old.contender, new.clone());
         if is_replaced {
-            self.watch_contender(queue, key, new);
+            self.watch_contender(key, new);
             self.release([old]).await;
         } else {
             leave(&self.tree, new).await;
@@ -397,6 +408,11 @@ impl Queues {
 /// root.
 fn lock_path(chroot: &str, znode_path: &str) -> String {
     place::queue_of_file(Some(chroot).filter(|chroot| !chroot.is_empty()), znode_path)
+}
+
+/// Returns the path of a contender's queue.
+fn queue_path(ticket: &LockTicket) -> &str {
+    path::parent(&ticket.contender).unwrap_or("/")
 }
 
 /// An attempt to acquire a lock.

@@ -66,8 +66,9 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
     let needs_owner = is_new && !request.is_flock;
     let owner = async { if needs_owner { owning_process(fs, caller).await } else { None } };
     let terms = file.lock_terms.lock().clone();
-    let granted =
-        fs.locks.queues.lock(&path, waiter, named_holder(fs, process, &file).await, terms);
+    let holder = named_holder(fs, process, &file).await;
+    let present_path = || renamed_locks::path_of(fs, key.inode);
+    let granted = fs.locks.queues.lock(&path, waiter, holder, terms, present_path);
     let (granted, owner) = tokio::join!(biased; granted, owner);
     if granted.is_err() && !fs.locks.queues.table().holds(key) {
         // A failed upgrade to an exclusive lock has already released the shared lock.

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use znodefs_tests::{Background, Mount, Server, on_every_server, on_znoded, wait_until};
+use znodefs_tests::{
+    Background, Mount, Server, WireClient, Znoded, on_every_server, on_znoded, wait_until,
+};
 
 use crate::areas::{hold, mount};
 
@@ -92,12 +94,102 @@ fn a_lock_that_comes_too_late_is_listed_while_it_lasts(server: &mut dyn Server) 
     wait_until("it has ended", SOON, || problems().is_empty());
 }
 
+#[track_caller]
+fn wait_for_contenders(server: &dyn Server, path: &str, count: i32) {
+    let mut client = WireClient::connect(&server.address());
+    let queue = format!("/znodefs/locks/{}", path.replace('/', "%2F"));
+    wait_until(&format!("{path} has {count} contenders"), SOON, || {
+        client.stat(&queue).map_or(0, |stat| stat.num_children) == count
+    });
+}
+
+/// Starts a script that locks a file, and then says `got`.
+fn wait_for_lock(mount: &Mount, flock: &str, file: &str) -> Background {
+    let script = format!("sync -d .; exec {flock} {file} sh -c 'echo got; exec sleep 1000'");
+    Background::in_shell(&mount.shell(), &script)
+}
+
+fn waiters_under_the_old_and_the_new_name_run_in_turn(server: &mut dyn Server) {
+    let [here, there] = [mount(server), mount(server)];
+    for (number, flock, rename, new) in
+        [(1, "flock -F", "mv 1/f 1/g", "1/g"), (2, "znode fs flock", "mv 2 e", "e/f")]
+    {
+        let old = format!("{number}/f");
+        let holder = hold(&here, &format!("mkdir {number}; exec 9> {old}; flock 9"));
+        let early = wait_for_lock(&there, flock, &old);
+        wait_for_contenders(server, &format!("/{old}"), 2);
+        here.sh(rename).ok();
+        wait_for_contenders(server, &format!("/{new}"), 1);
+        let late = wait_for_lock(&here, flock, new);
+        wait_for_contenders(server, &format!("/{new}"), 2);
+
+        drop(holder);
+        late.wait_for("got");
+        wait_for_contenders(server, &format!("/{old}"), 0);
+        wait_for_contenders(server, &format!("/{new}"), 2);
+        assert!(!early.has_said("got"));
+        drop(late);
+        early.wait_for("got");
+        wait_for_contenders(server, &format!("/{old}"), 1);
+        wait_for_contenders(server, &format!("/{new}"), 1);
+    }
+}
+
+fn jobs_that_replace_their_locked_file_lose_no_update(server: &mut dyn Server) {
+    let [here, there] = [mount(server), mount(server)];
+    here.sh("echo > f").ok();
+    let jobs = "sync -d .; for n in 1 2 3; do
+        for n in 1 2 3; do flock f sh -c 'sync -d .; sed -i.bak s/^/x/ f'; done & done; wait";
+    let mut jobs = [&here, &there].map(|mount| Background::in_shell(&mount.shell(), jobs));
+    assert_eq!(jobs.each_mut().map(Background::code), [0, 0]);
+    assert_eq!(here.sh("sync -d .; cat f").ok().trim().len(), 18);
+}
+
+fn a_waiter_does_not_wait_for_its_own_lock_on_the_replaced_file(server: &mut dyn Server) {
+    let [here, there] = [mount(server), mount(server)];
+    for mode in ["x", "s"] {
+        let holder = hold(&there, &format!("exec 9> {mode}; flock 9"));
+        let script = format!(
+            "sync -d .; exec 8> {mode}.1 9< {mode}; flock -{mode} 8; flock -{mode} 9; echo got"
+        );
+        let waiter = Background::in_shell(&here.shell(), &script);
+        wait_for_contenders(server, &format!("/{mode}"), 2);
+        here.sh(&format!("mv {mode} {mode}.1")).ok();
+        drop(holder);
+        waiter.wait_for("got");
+    }
+}
+
+#[test]
+fn a_waiter_keeps_both_names_across_a_take_over() {
+    let server = Znoded::start();
+    let [here, mut there] = [mount(&server), mount(&server)];
+    let holder = hold(&here, "exec 9> f; flock 9");
+    let early = wait_for_lock(&there, "flock -F", "f");
+    wait_for_contenders(&server, "/f", 2);
+    here.sh("mv f g").ok();
+    let late = wait_for_lock(&here, "flock -F", "g");
+    wait_for_contenders(&server, "/g", 2);
+    there.sh("sync -d .").ok();
+
+    there.take_over(&[&server.address()]);
+    drop(holder);
+    wait_for_contenders(&server, "/f", 0);
+    wait_for_contenders(&server, "/g", 2);
+    there.take_over(&[&server.address()]);
+    assert!(!early.has_said("got"));
+    drop(late);
+    early.wait_for("got");
+    assert_eq!(locked(&here), "/f /g");
+}
+
 on_every_server![steady;
     a_new_file_takes_the_place_of_the_locked_one_that_it_replaces,
     the_lock_of_another_process_on_the_target_frees_no_name,
     a_reader_of_a_renamed_file_still_excludes_another_readers_upgrade,
     a_name_that_the_file_has_lost_is_free,
     a_waiter_goes_on_waiting_while_its_file_is_renamed,
+    a_waiter_does_not_wait_for_its_own_lock_on_the_replaced_file,
 ];
 
 // Apache ZooKeeper before 3.9 does not show which changes are one rename.
@@ -108,5 +200,7 @@ mod remote {
         a_later_name_is_free_after_another_host_has_replaced_the_file,
         a_lock_follows_the_rename_of_another_host_or_of_its_directory,
         a_lock_that_comes_too_late_is_listed_while_it_lasts,
+        waiters_under_the_old_and_the_new_name_run_in_turn,
+        jobs_that_replace_their_locked_file_lose_no_update,
     ];
 }

@@ -11,6 +11,7 @@ mod lock_files;
 pub mod old_names;
 pub mod outputs;
 pub mod shells;
+pub mod waiters;
 
 use std::sync::Arc;
 

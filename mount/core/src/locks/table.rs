@@ -58,6 +58,17 @@ pub enum FirstName {
     Leave,
 }
 
+/// How this mount's locks on other files use a name that a waiter's file has got.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LocalUse {
+    /// The waiter must get the name from its queue.
+    None,
+    /// The waiter can share this contender, as a holder would after the rename.
+    Shares(LockTicket),
+    /// The waiter's process holds the name, and would wait for itself.
+    OwnProcess,
+}
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Owner {
     ranges: Ranges,
@@ -167,6 +178,27 @@ impl LockTable {
         };
         let mut others = self.owners.iter().filter(|(key, _)| key.inode != inode);
         others.find_map(|(_, owner)| Some((owner.contenders().find(fits)?.clone(), owner.process)))
+    }
+
+    /// Returns how the locks on files other than `inode` use a queue. `own` is the contender that a
+    /// waiter of this process has for its first name.
+    pub fn use_of_name(
+        &self,
+        inode: InodeNo,
+        queue: &str,
+        own: &LockTicket,
+        process: RawPid,
+    ) -> LocalUse {
+        let has_name = |owner: &Owner| owner.contenders().any(|held| is_in(held, queue));
+        if self.of_file(inode).any(|(_, owner)| has_name(owner)) {
+            LocalUse::None
+        } else if let Some((contender, _)) = self.of_other_file(inode, queue, own) {
+            LocalUse::Shares(contender)
+        } else if self.owners.values().any(|owner| owner.process == process && has_name(owner)) {
+            LocalUse::OwnProcess
+        } else {
+            LocalUse::None
+        }
     }
 
     /// Returns whether any owner has this contender.

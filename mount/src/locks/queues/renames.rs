@@ -12,7 +12,7 @@
 
 use znodefs_common::program::handover::HANDOVER_DELAY;
 use znodefs_mount_core::locks::table::{FirstName, is_in};
-use znodefs_wire::{Zxid, path};
+use znodefs_wire::Zxid;
 
 use super::*;
 use crate::tree::NO_WATCH;
@@ -70,7 +70,7 @@ impl Queues {
                 continue;
             }
             if origin != Origin::Former {
-                self.watch_contender(queue, key, present.clone());
+                self.watch_contender(key, present.clone());
             }
             let old_path = self.set_path(key, znode_path.into());
             covers.push(Cover { key, old_path, old, present, origin });
@@ -119,7 +119,7 @@ impl Queues {
 
     /// Returns whether a contender's queue has a waiter, or another host's holder, from before `since`.
     async fn has_waiter(&self, own: &LockTicket, since: Zxid) -> Result<bool, Error> {
-        let queue = path::parent(&own.contender).unwrap_or("/");
+        let queue = queue_path(own);
         let (names, _) = self.tree.get_children(queue, NO_WATCH).await?;
         let others = names.iter().map(|name| path::join(queue, name));
         let others = others.filter(|contender| !self.table().has(contender));
@@ -156,14 +156,16 @@ impl Queues {
     }
 
     /// Returns a contender that holds a lock, if it need not wait.
-    async fn try_lock(
+    pub(super) async fn try_lock(
         &self,
         queue: &LockQueue<Tree>,
         mode: LockMode,
     ) -> Result<Option<LockTicket>, Error> {
         self.remove_leftovers(DuringOutage::Fail).await?;
-        let new = queue.entered(queue.enter(mode), || false).await?;
-        let position = queue.position(&new, None).await;
+        let may_be_missing = true;
+        let (entering, listing) = queue.enter_and_list(mode, may_be_missing);
+        let new = queue.entered(entering, || false).await?;
+        let position = queue.first_position(listing, &new, None).await;
         if position == Ok(QueuePosition::Holds) {
             return Ok(Some(new));
         }

@@ -17,7 +17,7 @@ use znodefs_mount_core::locks::table::LockTable;
 use znodefs_mount_core::naming::OWN_ZNODE;
 use znodefs_wire::{SessionId, path};
 
-use super::{LockRequest, Queues, UNKNOWN_HOLDER};
+use super::{LockRequest, Queues, queue_path};
 use crate::caller::Caller;
 use crate::kernel::mutex::Mutex;
 
@@ -40,6 +40,8 @@ pub(crate) struct SavedQueues {
     table: LockTable,
     /// The unanswered blocking requests, each with its contender.
     waiting: Vec<(Waiter, Option<LockTicket>)>,
+    #[serde(default, skip_serializing_if = "znodefs_mount_core::state::is_for_last_release")]
+    first_queues: Vec<(RequestId, String)>,
 }
 
 /// What a call does while no server answers.
@@ -55,6 +57,8 @@ pub(super) struct TakeOverState {
     waiting: Mutex<BTreeMap<RequestId, (Waiter, Option<LockTicket>)>>,
     /// The contender znodes of the predecessor's lock requests that have not been restarted yet.
     inherited: Mutex<BTreeMap<RequestId, LockTicket>>,
+    /// The queue of the name that each request has asked for. Its file may have another one by now.
+    first_queues: Mutex<BTreeMap<RequestId, String>>,
     leftovers: OnceLock<Leftovers>,
 }
 
@@ -78,6 +82,16 @@ impl Drop for Waiting<'_> {
 }
 
 impl Queues {
+    /// Returns the queue that a call has asked for, and the one in which it waits. Both are `asked`,
+    /// unless a predecessor has begun the call.
+    pub(super) fn queues_of_call(&self, id: RequestId, asked: String) -> (String, String) {
+        let take_over = &self.shared.take_over;
+        let awaited = take_over.inherited.lock().get(&id).map(|own| queue_path(own).to_string());
+        let mut first_queues = take_over.first_queues.lock();
+        let first = first_queues.entry(id).or_insert_with(|| awaited.clone().unwrap_or(asked));
+        (first.clone(), awaited.unwrap_or_else(|| first.clone()))
+    }
+
     /// Registers a lock request. Also returns its contender znode if the predecessor has created
     /// one.
     pub(super) fn begin_waiting(&self, waiter: Waiter) -> (Waiting<'_>, Option<LockTicket>) {
@@ -96,8 +110,9 @@ impl Queues {
         }
     }
 
-    /// Deletes the inherited contender of a call that has ended without needing it.
+    /// Forgets a call that has ended, and deletes an inherited contender that it has not needed.
     pub(crate) async fn end_call(&self, id: RequestId) {
+        self.shared.take_over.first_queues.lock().remove(&id);
         let unused = self.shared.take_over.inherited.lock().remove(&id);
         if let Some(unused) = unused {
             self.release([unused]).await;
@@ -114,7 +129,8 @@ impl Queues {
     pub(crate) fn save(&self) -> SavedQueues {
         let table = self.table().clone();
         let waiting = self.shared.take_over.waiting.lock().values().cloned().collect();
-        SavedQueues { session: self.tree.session_id(), table, waiting }
+        let first_queues = self.shared.take_over.first_queues.lock().clone().into_iter().collect();
+        SavedQueues { session: self.tree.session_id(), table, waiting, first_queues }
     }
 
     /// Continues the file locks of a predecessor, and returns the requests to restart.
@@ -123,6 +139,7 @@ impl Queues {
         let take_over = &self.shared.take_over;
         let held = saved.table.all_held();
         *self.table() = saved.table;
+        *take_over.first_queues.lock() = saved.first_queues.into_iter().collect();
 
         let places =
             saved.waiting.iter().filter_map(|(waiter, own)| Some((waiter.id, own.clone()?)));
@@ -130,9 +147,7 @@ impl Queues {
         let mut kept: HashSet<_> = places.map(|(_, own)| own.contender).collect();
         for (key, own) in held {
             kept.insert(own.contender.clone());
-            let queue =
-                self.queue_at(path::parent(&own.contender).unwrap_or("/").into(), UNKNOWN_HOLDER);
-            self.watch_contender(queue, key, own);
+            self.watch_contender(key, own);
         }
 
         if lists_ephemerals {

@@ -62,12 +62,12 @@ pub(crate) async fn release_contenders(
     fs: &Filesystem,
     inode: InodeNo,
     thread: ThreadId,
-    held: impl IntoIterator<Item = LockTicket>,
+    held: Vec<LockTicket>,
 ) {
-    for held in held {
+    if !held.is_empty() {
         // After a failure the changes stay buffered, and the writer's own close reports the error.
         let _ = commit(fs, Trigger::LockClosed, thread, inode, None).await;
-        fs.locks.queues.release([held]).await;
+        fs.locks.queues.release(held).await;
     }
 }
 

@@ -30,7 +30,8 @@ pub(crate) struct RenamedLocks {
     followed: Mutex<BTreeMap<LockId, Option<Arc<str>>>>,
 }
 
-fn path_of(fs: &Filesystem, inode: InodeNo) -> Option<Arc<str>> {
+/// Returns the path of a file, unless it was removed.
+pub(crate) fn path_of(fs: &Filesystem, inode: InodeNo) -> Option<Arc<str>> {
     fs.cache.inodes().get(inode).filter(|inode| inode.is_live()).map(|inode| inode.path.clone())
 }
 
