@@ -91,8 +91,8 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
     if is_new {
         fs.committer.fence_truncations(caller.thread, &fence).await;
         note_locked(fs, caller.thread, key.inode).await;
-        // The file may have been renamed during the wait.
-        renamed_locks::follow(fs, key).await;
+        // The file may have been renamed during the call.
+        renamed_locks::follow(fs, &[key]).await;
     }
 
     // The lock, or the one that was converted, may have been lost during the call.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use znodefs_tests::{
-    Background, Mount, Server, WireClient, Znoded, on_every_server, on_znoded, wait_until,
+    Background, Mount, Proxy, Server, WireClient, Znoded, on_every_server, on_znoded, wait_until,
 };
 
 use crate::areas::{hold, mount};
@@ -181,6 +181,28 @@ fn a_waiter_keeps_both_names_across_a_take_over() {
     drop(late);
     early.wait_for("got");
     assert_eq!(locked(&here), "/f /g");
+}
+
+#[test]
+fn the_locks_in_a_renamed_directory_follow_in_a_few_round_trips() {
+    let server = Znoded::start();
+    let link = Proxy::of(&server.address());
+    let (here, there) = (Mount::of(link.address(), &[]), mount(&server));
+    there.sh("mkdir d; touch d/{1..100}").ok();
+    here.sh("sync -d .").ok();
+    let files = (1..=100).map(|name| std::fs::File::open(here.join(format!("d/{name}"))).unwrap());
+    let _locked: Vec<_> = files.inspect(|file| file.lock().unwrap()).collect();
+
+    link.delay(Duration::from_millis(50));
+    let before = link.round_trips();
+    there.sh("mv d e").ok();
+    for name in 1..=100 {
+        wait_for_contenders(&server, &format!("/e/{name}"), 1);
+    }
+    let round_trips = link.round_trips() - before;
+    assert!(round_trips < 40, "{round_trips} round trips for 100 locks");
+    link.delay(Duration::ZERO);
+    assert_eq!(here.sh("cat @status/problems").ok(), "");
 }
 
 on_every_server![steady;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::sync::RwLock;
 use znodefs_client::{Operations, escape};
 use znodefs_mount_core::kernel::InodeNo;
@@ -19,6 +20,9 @@ use crate::ops::Filesystem;
 
 /// The time between two searches for moved files, each of which looks at all file locks.
 const PAUSE: Duration = Duration::from_millis(50);
+
+/// The number of locks that follow their files together.
+const TOGETHER_MAX: usize = 512;
 
 const ADVICE: &str = "lock a separate file that is never renamed";
 
@@ -93,8 +97,9 @@ pub(crate) async fn follow_all(fs: Arc<Filesystem>) {
         fs.tree.sleep(PAUSE).await;
         let held = file_locks(&fs);
         fs.renamed_locks.followed.lock().retain(|id, _| held.contains_key(id));
-        for key in held.into_values() {
-            follow(&fs, key).await;
+        let moved: Vec<_> = held.into_values().filter(|key| due(&fs, *key).is_some()).collect();
+        for keys in moved.chunks(TOGETHER_MAX) {
+            follow(&fs, keys).await;
         }
     }
 }
@@ -126,27 +131,60 @@ fn due(fs: &Filesystem, key: LockKey) -> Option<(LockId, Option<Arc<str>>)> {
         .then_some((id, present))
 }
 
-/// Moves a lock to the present name of its file.
-pub(crate) async fn follow(fs: &Filesystem, key: LockKey) {
-    if due(fs, key).is_none() || !fs.tree.has_quorum() {
+/// Moves locks to the present names of their files. The requests for different files share their
+/// round trips.
+pub(crate) async fn follow(fs: &Filesystem, keys: &[LockKey]) {
+    if keys.iter().all(|key| due(fs, *key).is_none()) || !fs.tree.has_quorum() {
         return;
     }
     let _turn = fs.renamed_locks.turn.write().await;
-    let Some((id, present)) = due(fs, key) else { return };
     let _delay = fs.locks.delay_take_over();
-
-    if let Some(present) = present.as_deref().filter(|present| is_behind(fs, key, present)) {
-        let covered = Box::pin(fs.locks.queues.cover(key.inode, present)).await;
-        // The end of the outage starts another search.
-        if covered.is_err_and(|failure| failure.is_transient()) {
-            return;
-        }
-        if is_behind(fs, key, present) {
-            tracing::warn!("{}", describe(present));
+    let mut files = BTreeMap::<InodeNo, MovedFile>::new();
+    for &key in keys {
+        if let Some((id, present)) = due(fs, key) {
+            let file = MovedFile { inode: key.inode, present, locks: Vec::new() };
+            files.entry(key.inode).or_insert(file).locks.push((id, key));
         }
     }
-    leave_names(fs, key.inode, present.as_deref(), &[]).await;
-    fs.renamed_locks.followed.lock().insert(id, present);
+
+    // All new names come first: a file may get the name that another one leaves.
+    let files: Vec<_> = files.into_values().collect();
+    let are_tried = join_all(files.iter().map(|file| file.cover(fs))).await;
+    let tried = files.iter().zip(are_tried).filter(|(_, is_tried)| *is_tried);
+    let leaving: Vec<_> = tried.map(|(file, _)| file.leave_names(fs)).collect();
+    join_all(leaving).await;
+}
+
+/// A file whose locks have yet to follow it.
+struct MovedFile {
+    inode: InodeNo,
+    present: Option<Arc<str>>,
+    locks: Vec<(LockId, LockKey)>,
+}
+
+impl MovedFile {
+    /// Extends the locks to the present name. Returns false after an outage, whose end starts another
+    /// search.
+    async fn cover(&self, fs: &Filesystem) -> bool {
+        let Some(present) = self.present.as_deref() else { return true };
+        let is_any_behind = || self.locks.iter().any(|(_, key)| is_behind(fs, *key, present));
+        if is_any_behind() {
+            let covered = Box::pin(fs.locks.queues.cover(self.inode, present)).await;
+            if covered.is_err_and(|failure| failure.is_transient()) {
+                return false;
+            }
+            if is_any_behind() {
+                tracing::warn!("{}", describe(present));
+            }
+        }
+        true
+    }
+
+    async fn leave_names(&self, fs: &Filesystem) {
+        leave_names(fs, self.inode, self.present.as_deref(), &[]).await;
+        let tried = self.locks.iter().map(|(id, _)| (*id, self.present.clone()));
+        fs.renamed_locks.followed.lock().extend(tried);
+    }
 }
 
 /// Returns one line for each locked file whose lock could not follow it, for `@status/problems`.
