@@ -10,11 +10,12 @@
 
 use fuser::Errno;
 use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::files::close_queue::BATCH_MIN;
 use znodefs_mount_core::files::policy::Trigger;
 use znodefs_mount_core::kernel::NO_THREAD;
 
 use super::FileHandle;
-use super::close_queue::{BATCH_MIN, KeptClose, QueuedClose};
+use super::close_queue::{KeptClose, QueuedClose};
 use super::commit::batched::{Member, put_back};
 use super::commit::{CommitContext, Committer};
 use crate::failure::Result;

@@ -24,6 +24,7 @@ use tokio::sync::Notify;
 use znodefs_client::Operations;
 use znodefs_common::mount_request::CHECK_OFFSET;
 use znodefs_mount_core::cache::ROOT;
+use znodefs_mount_core::files::close_queue::Ticket;
 use znodefs_mount_core::kernel::{HandleNo, InodeNo, NO_THREAD};
 
 use super::call::{Answer, Call};
@@ -32,7 +33,7 @@ use crate::caller::namespaces::INIT;
 use crate::caller::processes::inspect;
 use crate::caller::{Caller, interrupt};
 use crate::failure::{Result, key_revoked};
-use crate::files::close_queue::{Close, QueuedClose, Ticket};
+use crate::files::close_queue::{Close, QueuedClose};
 use crate::kernel::mutex::Mutex;
 use crate::ops::access::want;
 use crate::ops::files::close::hard;

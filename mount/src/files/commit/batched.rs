@@ -143,7 +143,7 @@ impl Committer {
             return Verdict::Stop;
         };
         let data = data.as_deref().unwrap_or_default();
-        let is_late = self.closes.has_returned(file);
+        let is_late = self.is_late(file);
         if let Err(failure) = self.locks.check_kept(&self.fences_of_commit(file), &inode.path) {
             return if is_late { Verdict::Drop(failure) } else { Verdict::Stop };
         } else if file.check_session(self.tree.session_id()).is_err() {

@@ -64,10 +64,9 @@ impl Committer {
     }
 
     /// Returns whether the commit has waited for a server, and its program has gone on.
-    fn is_late(&self, file: &FileHandle) -> bool {
+    pub(super) fn is_late(&self, file: &FileHandle) -> bool {
         let event_gaps = file.state().closed_at().event_gaps;
-        let has_waited = self.closes.has_kept() || self.tree.event_gaps() != event_gaps;
-        has_waited && self.closes.has_returned(file)
+        self.closes.is_late(file, self.tree.event_gaps() != event_gaps)
     }
 
     /// Returns a value to which the commit may be applied without a read. A whole new value needs
