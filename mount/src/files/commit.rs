@@ -26,7 +26,7 @@ use znodefs_mount_core::files::incomplete::IncompleteFiles;
 use znodefs_mount_core::files::losses::Losses;
 use znodefs_mount_core::files::open_file::stream::Due;
 use znodefs_mount_core::files::open_file::usage::EarlyRead;
-use znodefs_mount_core::files::open_file::{Commit, CommitExtent, Value};
+use znodefs_mount_core::files::open_file::{Commit, Committed, Value};
 use znodefs_mount_core::files::policy::{ErrorRecipient, Relation, Trigger, decide};
 use znodefs_mount_core::files::rewrites::Rewrites;
 use znodefs_mount_core::kernel::{InodeNo, NO_THREAD, ThreadId};
@@ -384,6 +384,9 @@ impl Committer {
         let keeps = matches!(recipient, ErrorRecipient::Writer | ErrorRecipient::Both)
             || failure.errno() == Errno::ETIMEDOUT;
         let changes = pending.into_changes();
+        if keeps && failure.may_be_applied() {
+            file.state().note_attempt_in_doubt();
+        }
 
         // `exec 9> lock` buffers only a truncation. Dropping it loses no data once the lock
         // or the file is gone.
@@ -499,6 +502,7 @@ impl Committer {
         self.incomplete.lock().kept(&inode.path, &inode.znode.stat, content.stat.mzxid);
         for handle in self.files.of(file.inode) {
             handle.state().moved(0, content.stat.version);
+            handle.state().note_own_write(&inode.znode.stat, &content.stat);
         }
         self.cache.lock().record(Outcome::Shown(inode.number, &content));
         if self.has_other_name(file) {
@@ -524,23 +528,15 @@ impl Committer {
         self.incomplete.lock().kept(&inode.path, &inode.znode.stat, content.stat.mzxid);
         self.note_renewal(file, inode);
 
+        let supersedes = file.state().supersedes(commit);
+        let (before, after) = (&inode.znode.stat, &content.stat);
+        let committed = Committed { commit, supersedes, before, after, value: &value };
         for other in self.files.of(file.inode) {
-            other.state().sibling_committed(commit, &inode.znode.stat, &content.stat);
-            if std::ptr::eq(&*other, file) {
-                continue;
-            }
-            let is_late = self.closes.has_returned(&other);
-            let mut state = other.state();
-            let expected = if is_late { state.expected_after(commit, &value) } else { None };
-            // Update the inode's other handles, except those that have truncated it after this
-            // change.
-            if other.was_emptied_before(file) {
-                let is_whole = matches!(commit, Commit::Replace(_));
-                let extent = if is_whole { CommitExtent::Whole } else { CommitExtent::Part };
-                state.other_committed(&value, extent);
-            }
-            if let Some(expected) = expected {
-                state.supply(expected);
+            other.state().note_own_commit(&committed);
+            if !std::ptr::eq(&*other, file) {
+                let has_returned = self.closes.has_returned(&other);
+                let is_older = other.was_emptied_before(file);
+                other.state().follow_sibling(&committed, has_returned, is_older);
             }
         }
 

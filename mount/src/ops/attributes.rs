@@ -241,6 +241,7 @@ async fn touch(fs: &Filesystem, caller: Caller, resolved: &Inode) -> Result<()> 
         fs.cache.lock().relay(&inode.path, Relayed::Attributes);
         for file in &files {
             file.state().moved(stat.version, touched.stat.version);
+            file.state().note_own_write(&stat, &touched.stat);
         }
         fs.cache.lock().record(Outcome::Shown(number, &touched));
     }

@@ -1,7 +1,6 @@
 //! Open files: `OPEN`, `READ`, `WRITE` and `FSYNC`. Requests are answered from memory if possible.
 
 pub(crate) mod close;
-mod replaced;
 mod room;
 pub(crate) mod stop;
 pub(crate) mod unread;
@@ -144,12 +143,7 @@ async fn try_open(
     commit_before_open(fs, caller, number, mode).await?;
     // If an inferred rename proves wrong, the inode counts as deleted, and the next step fails.
     prove_rename(fs, number).await?;
-    let present = inode_to_open(fs, &resolved, mode);
-    let (inode, replaced) = if mode.truncate && fs.committer.is_hard() {
-        Box::pin(replaced::with_value(fs, &resolved, present)).await?
-    } else {
-        (present.await?, None)
-    };
+    let inode = inode_to_open(fs, &resolved, mode).await?;
     let (inode, content) = initial_value(fs, inode, mode).await?;
     // Check the permissions only now, since the steps above may have found a newer ACL.
     fs.access.check(caller, &inode, want::to_open(flags)).await?;
@@ -165,7 +159,7 @@ async fn try_open(
     if mode.write {
         ttl::learn(fs, &inode.path, &inode.znode);
     }
-    let opened = add(fs, &inode, OpenFile::new(mode, opener, content.or(replaced)));
+    let opened = add(fs, &inode, OpenFile::new(mode, opener, content));
     if let Some((file, fences)) = fs.files.get(opened.handle).zip(fences) {
         fs.committer.set_fences(&file, fences);
     }

@@ -198,6 +198,12 @@ impl Changes {
         found.len() == length && written.chain(truncated).all(is_same)
     }
 
+    /// Returns whether the changes keep no byte of a value with this length.
+    pub(crate) fn overwrite_all(&self, length: usize) -> bool {
+        let kept = self.keep.map_or(length, |keep| keep.min(length));
+        self.extents.first().is_some_and(|first| first.start == 0 && first.end() >= kept)
+    }
+
     /// Returns the new value without copying if it is contiguous and does not depend on the old
     /// one.
     pub(crate) fn take_whole(&mut self) -> Option<Vec<u8>> {

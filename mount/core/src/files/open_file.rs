@@ -15,7 +15,8 @@ use znodefs_wire::Zxid;
 use super::changes::Changes;
 use crate::kernel::{NO_PROCESS, RawPid, ThreadId};
 use crate::znode::Content;
-pub use late::COMPARED_LENGTH_MAX;
+pub use late::Committed;
+use late::{COMPARED_LENGTH_MAX, LateAttempt};
 use stream::Stream;
 use usage::{EarlyRead, Usage};
 
@@ -227,6 +228,8 @@ pub struct OpenFile {
     pub(crate) promised_at: Option<Duration>,
     /// What the mount knew when a close of this file entered the queue of a `hard` mount.
     pub(crate) closed_at: ClosedAt,
+    #[serde(default, skip_serializing_if = "crate::state::is_for_last_release")]
+    late_attempt: LateAttempt,
     pub(crate) stream: Stream,
     pub(crate) early_read: EarlyRead,
     pub(crate) usage: Usage,
@@ -668,6 +671,7 @@ impl OpenFile {
     /// Ends a successful commit with the new value.
     pub fn end_commit(&mut self, committed: Value) {
         self.committing = None;
+        self.late_attempt = LateAttempt::None;
         self.stream.has_failed = false;
         // A write-only handle needs the value for appends, for the final commit after interim ones,
         // and for a late commit.

@@ -87,6 +87,9 @@ impl Committer {
         match self.send_values(&stored, values).await {
             Ok(contents) => self.conclude_all(stored, sent_at, &contents).await,
             Err(failure) => {
+                for member in stored.iter().filter(|_| failure.may_be_applied()) {
+                    member.file.state().note_attempt_in_doubt();
+                }
                 put_back(stored);
                 return Err(failure);
             }
@@ -157,7 +160,7 @@ impl Committer {
             }
         }
         let is_own = earlier.is_some_and(|earlier| earlier.is_whole);
-        if is_late && !is_own && !file.state().admits_late(commit, stat, Some(data)) {
+        if is_late && !is_own && !file.state().admit_late(commit, stat.mzxid, Some(data)) {
             return Verdict::Drop(overtaken(&target));
         }
 
@@ -165,7 +168,7 @@ impl Committer {
         if data.len() > self.tree.value_length_max(&inode.path) {
             return Verdict::Stop;
         }
-        let is_whole = is_own || matches!(commit, Commit::Replace(_));
+        let is_whole = is_own || file.state().supersedes(commit);
         let update = DataUpdate { target, data, version: stat.version };
         Verdict::Store(NewValue { update, is_whole })
     }

@@ -3,7 +3,7 @@
 //!
 //! Suppose that `job > result` on host A finishes during an outage, and host B then writes
 //! `result`. A's value is the older one, so it must not replace B's when A reconnects.
-//! `OpenFile::admits_late` implements the rule.
+//! `OpenFile::admit_late` implements the rule.
 
 use bytes::Bytes;
 use fuser::Errno;
@@ -56,7 +56,7 @@ impl Committer {
             if data.is_none() && !matches!(commit, Commit::Replace(_)) {
                 return Err(target.failure(NoAuth));
             }
-            if self.is_late(file) && !file.state().admits_late(commit, &stat, data.as_deref()) {
+            if self.is_late(file) && !file.state().admit_late(commit, stat.mzxid, data.as_deref()) {
                 return Err(overtaken(target));
             }
             base = Some(Value { data: data.unwrap_or_default(), version: stat.version });
@@ -77,7 +77,7 @@ impl Committer {
             return Ok(commit.base().filter(|_| !is_late).cloned());
         };
         let stat = self.cache.inode(file.inode)?.znode.stat;
-        let is_admitted = !is_late || file.state().admits_late(commit, &stat, None);
+        let is_admitted = !is_late || file.state().admit_late(commit, stat.mzxid, None);
         Ok(is_admitted.then(|| Value { data: Bytes::new(), version: stat.version }))
     }
 

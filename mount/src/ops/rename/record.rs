@@ -102,6 +102,7 @@ pub(super) fn move_files(fs: &Filesystem, path: &str, moved: &MovedZnode, stats:
     let Some(stat) = stats.get(path) else { return };
     for file in inodes_at(fs, path).into_iter().flat_map(|inode| fs.files.of(inode)) {
         file.state().moved(moved.stat.version, stat.version);
+        file.state().note_own_write(&moved.stat, stat);
     }
 }
 

@@ -300,9 +300,40 @@ fn write_late(outputs: &[&str], meanwhile: &str) -> (String, String) {
 }
 
 #[test]
-fn a_late_commit_is_stored_if_another_host_has_only_touched_the_file() {
-    let outcome = write_late(&[">1", "1<>2", ">3", ">4"], "touch 1 2 4; echo 9876543210 >3");
-    assert_eq!(outcome, ("late late 56789 9876543210 late".into(), "3".into()));
+fn a_late_whole_value_is_dropped_after_any_write_of_another_host() {
+    let meanwhile = "echo 0123456789 >1; touch 2 4";
+    let outcome = write_late(&[">1", ">2", ">3", ">4"], meanwhile);
+    assert_eq!(outcome, ("0123456789 0123456789 late".into(), "1 2 4".into()));
+}
+
+#[test]
+fn a_late_write_in_place_outlasts_a_touch_unless_it_replaces_the_value_or_depends_on_a_read() {
+    let host = Host::new(LASTING, "echo db1 | tee w/all; echo 0123456789 | tee w/{part,read}");
+    let scripts = ["gen db2 1<>all", "gen db2 1<>part", "exec 1<>read; read -n 1 <&1; gen db2"]
+        .map(|job| start(&host, &format!("cd w; ({job}); echo ended")));
+    host.cut();
+    host.go_on();
+    for script in &scripts {
+        script.wait_for("ended");
+    }
+    host.server.mount(&[]).sh("echo db1 >w/all; touch w/{part,read}").ok();
+    host.link.mend();
+    assert_eq!(at_last(&host, "cat w/*"), "db1 db2 456789 0123456789\n");
+    assert_eq!(host.mount.sh("grep -c 'was lost' @status/problems").ok(), "2\n");
+}
+
+/// The close of the descriptor that has created the file sets its empty value again.
+#[test]
+fn the_end_of_a_new_empty_file_does_not_displace_a_late_value_of_the_same_host() {
+    let host = Host::new(LASTING, ":");
+    let creator = std::fs::File::create(host.mount.join("w/f")).unwrap();
+    let writer = start(&host, "(gen late >w/f); echo ended");
+    host.cut();
+    drop(creator);
+    host.go_on();
+    writer.wait_for("ended");
+    host.link.mend();
+    assert_eq!(at_last(&host, "cat w/f"), "late\n");
 }
 
 #[test]
@@ -314,8 +345,8 @@ fn a_late_partial_write_is_stored_beside_that_of_another_host() {
 }
 
 #[test]
-fn replacing_a_long_value_does_not_download_it() {
-    let host = Host::new(LASTING, "for n in {1..10}; do head -c 20000 /dev/zero >w/$n; done");
+fn replacing_a_value_does_not_download_it() {
+    let host = Host::new(LASTING, "for n in {1..10}; do echo old >w/$n; done");
     let sent = || host.mount.sh("sed -n 's/^requests_sent *//p' @status/stats").ok();
     let sent = || sent().trim().parse::<u64>().unwrap();
     host.mount.sh("ls -l w; cat w/{1..5} >/dev/null").ok();

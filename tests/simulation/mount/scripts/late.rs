@@ -45,10 +45,10 @@ impl Write {
         }
     }
 
-    /// Returns whether this write would overwrite a change that `other` has made to [`OLD`].
+    /// Returns whether this write would overwrite what `other` has written to [`OLD`].
     fn collides_with(self, other: Write) -> bool {
         match (self, other) {
-            (_, Write::Whole(OLD)) => false,
+            (Write::Part(..), Write::Whole(OLD)) => false,
             (Write::Part(own, _), Write::Part(other, _)) => own == other,
             _ => true,
         }

@@ -1,17 +1,43 @@
 //! Decides whether a *late* commit may still be made. A commit is late if its program has continued
 //! or exited while the commit waited for a server. It must not overwrite anything that another host
-//! has written in the meantime.
+//! has written in the meantime. No I/O.
 //!
-//! The file handle keeps the value on which the program based its changes. The commit is made if
-//! the bytes that it would overwrite still match that value. No I/O.
+//! | the commit | is made |
+//! |---|---|
+//! | appends | always |
+//! | writes a whole value, or depends on a read | unless another host has written since the close. That host may have stored the old contents again on purpose, which the versions cannot tell from a `touch` |
+//! | overwrites a part | if those bytes still match the value that the handle has kept |
 
-use znodefs_wire::Stat;
+use serde::{Deserialize, Serialize};
+use znodefs_wire::{Stat, Zxid};
 
-use super::{ClosedAt, Commit, OpenFile, Value};
+use super::{ClosedAt, Commit, CommitExtent, OpenFile, Value};
 
-/// The length up to which a handle that only writes fetches and keeps its value for this decision.
-/// A longer one would occupy a slow link, and memory that no cache limits.
-pub const COMPARED_LENGTH_MAX: usize = 16 << 10;
+/// The length up to which a handle that only writes keeps its committed value for this decision. A
+/// longer one would occupy memory that no cache limits.
+pub(super) const COMPARED_LENGTH_MAX: usize = 16 << 10;
+
+/// What it means if a late commit finds the very value that it would store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum LateAttempt {
+    #[default]
+    None,
+    /// An earlier attempt has timed out, and may have stored that value.
+    InDoubt,
+    /// Another host has stored it. The commit does no harm, but later ones would.
+    RepeatsOtherHost,
+}
+
+/// A commit that a handle of this mount has made.
+pub struct Committed<'a> {
+    pub commit: &'a Commit,
+    /// See [`OpenFile::supersedes`].
+    pub supersedes: bool,
+    /// The last stat that the mount knew before the commit.
+    pub before: &'a Stat,
+    pub after: &'a Stat,
+    pub value: &'a Value,
+}
 
 impl OpenFile {
     /// Records that a close of this file enters the queue of a `hard` mount.
@@ -23,37 +49,80 @@ impl OpenFile {
         self.closed_at
     }
 
-    /// Returns whether a late commit of this handle may be applied to a znode with this stat and
-    /// data. `found` is `None` if the mount may not read the data.
-    pub fn admits_late(&self, commit: &Commit, stat: &Stat, found: Option<&[u8]>) -> bool {
-        let known = self.value.as_ref().map(|value| &*value.data);
+    /// Records that a failed commit may have been applied.
+    pub fn note_attempt_in_doubt(&mut self) {
+        if self.late_attempt == LateAttempt::None {
+            self.late_attempt = LateAttempt::InDoubt;
+        }
+    }
+
+    /// Decides whether a late commit of this handle may be applied to the value `found`, which is
+    /// `None` if the mount does not know it. No other host has written after the transaction `written`.
+    pub fn admit_late(&mut self, commit: &Commit, written: Zxid, found: Option<&[u8]>) -> bool {
+        let is_unwritten = written <= self.closed_at.zxid;
         match (commit, found) {
-            (Commit::ReadModify { base, .. }, _) => found == Some(&*base.data),
-            _ if commit.is_append() || stat.mzxid <= self.closed_at.zxid => true,
+            (Commit::ReadModify { base, .. }, _) => is_unwritten && found == Some(&*base.data),
+            _ if commit.is_append() || is_unwritten => true,
             (_, None) => false,
-            // The value may be that of our own attempt, which has timed out.
-            (_, Some(found)) if commit.applied_to(found) == found => true,
-            (Commit::Replace(_), _) => found == known,
+            (_, Some(found)) if commit.applied_to(found) == found => {
+                if self.late_attempt == LateAttempt::None {
+                    self.late_attempt = LateAttempt::RepeatsOtherHost;
+                }
+                true
+            }
+            (Commit::Replace(_), _) => false,
             (Commit::Modify { changes, .. }, Some(found)) => {
-                known.is_some_and(|known| changes.avoid_differences(known, found))
+                let known = self.value.as_ref().map(|value| &*value.data);
+                !changes.overwrite_all(found.len())
+                    && known.is_some_and(|known| changes.avoid_differences(known, found))
             }
         }
     }
 
-    /// Records that a handle of this mount has committed the file, whose stat was known as `before`.
-    /// A later close may replace that value, unless it may contain a change of another host.
-    pub fn sibling_committed(&mut self, commit: &Commit, before: &Stat, after: &Stat) {
+    /// Returns whether this handle's commit leaves nothing that another host has written, so that a
+    /// later close may replace its value.
+    pub fn supersedes(&self, commit: &Commit) -> bool {
+        matches!(commit, Commit::Replace(_)) && self.late_attempt != LateAttempt::RepeatsOtherHost
+    }
+
+    /// Records a commit of the file through any handle of this mount, which is no reason to drop a
+    /// late one.
+    pub fn note_own_commit(&mut self, &Committed { supersedes, before, after, .. }: &Committed) {
         let is_next_version = after.version == before.version.wrapping_add(1);
-        let is_whole = matches!(commit, Commit::Replace(_));
-        if is_whole || (is_next_version && before.mzxid <= self.closed_at.zxid) {
+        if supersedes {
             self.closed_at.zxid = self.closed_at.zxid.max(after.mzxid);
+        } else if is_next_version {
+            self.note_own_write(before, after);
+        }
+    }
+
+    /// Records a write of this mount that has followed the stat `before` directly, such as a touch.
+    pub fn note_own_write(&mut self, before: &Stat, after: &Stat) {
+        if before.mzxid <= self.closed_at.zxid {
+            self.closed_at.zxid = self.closed_at.zxid.max(after.mzxid);
+        }
+    }
+
+    /// Updates the value after a commit through another handle. `has_returned` tells whether this
+    /// handle's own close has returned, and `is_older` that it has not truncated the file since the
+    /// committed change.
+    pub fn follow_sibling(&mut self, committed: &Committed, has_returned: bool, is_older: bool) {
+        let &Committed { commit, value, .. } = committed;
+        let expected = if has_returned { self.expected_after(commit, value) } else { None };
+        if is_older {
+            let is_whole = matches!(commit, Commit::Replace(_));
+            let extent = if is_whole { CommitExtent::Whole } else { CommitExtent::Part };
+            self.other_committed(value, extent);
+        }
+        if let Some(expected) = expected {
+            self.supply(expected);
         }
     }
 
     /// Returns the value that this handle's late commit must expect after another handle's commit.
     /// It omits the changes of other hosts that `committed` contains, and then keeps its outdated
     /// version, so that no conditional `setData` can store it.
-    pub fn expected_after(&self, commit: &Commit, committed: &Value) -> Option<Value> {
+    fn expected_after(&self, commit: &Commit, committed: &Value) -> Option<Value> {
         let known = self.value.as_ref()?;
         let is_newer = committed.version.wrapping_sub(known.version) > 0;
         if !is_newer || self.has_read() || self.is_appending() || self.detached {
