@@ -10,6 +10,7 @@
 
 use fuser::Errno;
 use znodefs_mount_core::cache::Inode;
+use znodefs_mount_core::files::batch::Draft;
 use znodefs_mount_core::files::close_queue::BATCH_MIN;
 use znodefs_mount_core::files::policy::Trigger;
 use znodefs_mount_core::kernel::NO_THREAD;
@@ -119,7 +120,7 @@ impl Committer {
         let turn = file.committing.try_lock().ok()?;
         let inode = self.cache.live_inode(file.inode).ok()?;
         let is_repeated = batch.members.iter().any(|member| member.inode.number == inode.number);
-        if !self.is_plain(file, &inode) || is_repeated && !file.state().has_data() {
+        if !self.is_plain(file, &inode) || is_repeated && !Draft::admits_another(&file.state()) {
             return None;
         }
         let old = inode.length();

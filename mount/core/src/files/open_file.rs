@@ -604,7 +604,7 @@ impl OpenFile {
 
     /// Returns whether the commit must fail if the znode has changed since this handle read it.
     /// Appends are never conditional.
-    fn is_conditional(&self) -> bool {
+    pub(crate) fn is_conditional(&self) -> bool {
         self.has_read() && !self.mode.append && !self.changes.is_append()
     }
 

@@ -9,7 +9,8 @@ use futures_util::future::{join, join_all};
 use tokio::sync::MutexGuard;
 use znodefs_client::Operations;
 use znodefs_mount_core::cache::{Inode, Moment};
-use znodefs_mount_core::files::open_file::Commit;
+use znodefs_mount_core::files::batch::{Draft, Verdict};
+use znodefs_mount_core::files::open_file::{Commit, Value};
 use znodefs_mount_core::files::policy::ErrorRecipient;
 use znodefs_mount_core::kernel::InodeNo;
 use znodefs_mount_core::locks::registry::Fence;
@@ -31,19 +32,12 @@ pub(in crate::files) struct Member<'a> {
 }
 
 /// What a batch does with the changes of a member.
-enum Verdict {
-    Store(NewValue),
+enum Action {
+    Store(Draft),
     /// The changes are lost, and no program waits for the error.
     Drop(Failure),
     /// This member and all later ones return to their buffers.
     Stop,
-}
-
-/// The `setData` of a file, which all of its members share.
-struct NewValue {
-    update: DataUpdate,
-    /// Whether a member has replaced the value that was read, so that no other host's bytes remain.
-    is_whole: bool,
 }
 
 impl Committer {
@@ -59,23 +53,23 @@ impl Committer {
             }
         };
 
-        let mut values = BTreeMap::<InodeNo, NewValue>::new();
+        let mut values = BTreeMap::<InodeNo, Draft>::new();
         let mut stored = Vec::new();
         let mut done = 0;
         let mut members = members.into_iter();
         for member in members.by_ref() {
             let number = member.inode.number;
-            match self.judge(&member, found.get(&number), values.get(&number)) {
-                Verdict::Store(value) => {
+            match self.judge(&member, values.get(&number).or(found.get(&number))) {
+                Action::Store(value) => {
                     values.insert(number, value);
                     stored.push(member);
                 }
-                Verdict::Drop(failure) => {
+                Action::Drop(failure) => {
                     let Member { file, commit, .. } = member;
                     let recipient = ErrorRecipient::Log;
                     let _ = self.fail(file, commit, CommitKind::Complete, recipient, failure);
                 }
-                Verdict::Stop => {
+                Action::Stop => {
                     put_back([member]);
                     break;
                 }
@@ -99,7 +93,7 @@ impl Committer {
 
     /// Returns the contents of those files that exist and may be read. Also finds out which of the
     /// writers' locks were lost in the outage.
-    async fn read_members(&self, members: &[Member<'_>]) -> Result<BTreeMap<InodeNo, Content>> {
+    async fn read_members(&self, members: &[Member<'_>]) -> Result<BTreeMap<InodeNo, Draft>> {
         let targets: BTreeMap<_, _> =
             members.iter().map(|member| (member.inode.number, Target::of(&member.inode))).collect();
         let fences = self.fences_of_all(members);
@@ -117,7 +111,7 @@ impl Committer {
         let mut found = BTreeMap::new();
         for (number, content) in targets.into_keys().zip(contents) {
             match content {
-                Ok(content) => drop(found.insert(number, content)),
+                Ok(content) => drop(found.insert(number, Draft::of(content))),
                 Err(failure) if failure.errno() == Errno::ETIMEDOUT => return Err(failure),
                 // The ordinary commit knows what to do about this file.
                 Err(_) => {}
@@ -132,60 +126,44 @@ impl Committer {
         by_id.into_values().collect()
     }
 
-    /// Decides about a member. `earlier` is what the members before it have made of the file.
-    fn judge(
-        &self,
-        Member { file, inode, commit, .. }: &Member<'_>,
-        found: Option<&Content>,
-        earlier: Option<&NewValue>,
-    ) -> Verdict {
-        let target = Target::of(inode);
+    /// Decides about a member. `draft` is what the members before it have made of the file.
+    fn judge(&self, member: &Member<'_>, draft: Option<&Draft>) -> Action {
+        let Member { file, inode, commit, .. } = member;
         let is_in_place =
             self.cache.live_inode(inode.number).is_ok_and(|now| now.is_in_place_of(inode));
-        let Some(Content { data, stat }) = found.filter(|_| is_in_place) else {
-            return Verdict::Stop;
-        };
-        let data = data.as_deref().unwrap_or_default();
+        let Some(draft) = draft.filter(|_| is_in_place) else { return Action::Stop };
         let is_late = self.is_late(file);
         if let Err(failure) = self.locks.check_kept(&self.fences_of_commit(file), &inode.path) {
-            return if is_late { Verdict::Drop(failure) } else { Verdict::Stop };
+            return if is_late { Action::Drop(failure) } else { Action::Stop };
         } else if file.check_session(self.tree.session_id()).is_err() {
-            return Verdict::Stop;
+            return Action::Stop;
         }
 
-        if let Commit::ReadModify { base, .. } = commit {
-            let is_unchanged = base.version == stat.version && base.data == data;
-            if earlier.is_some() || !is_late && !is_unchanged {
-                return Verdict::Stop;
+        let verdict = draft.judge(&mut file.state(), commit, is_late);
+        match verdict {
+            Verdict::Store(new)
+                if new.value.data.len() <= self.tree.value_length_max(&inode.path) =>
+            {
+                Action::Store(new)
             }
+            Verdict::Store(_) | Verdict::Conflicts => Action::Stop,
+            Verdict::Overtaken => Action::Drop(overtaken(&Target::of(inode))),
         }
-        let is_own = earlier.is_some_and(|earlier| earlier.is_whole);
-        if is_late && !is_own && !file.state().admit_late(commit, stat.mzxid, Some(data)) {
-            return Verdict::Drop(overtaken(&target));
-        }
-
-        let data = commit.applied_to(earlier.map_or(data, |earlier| &earlier.update.data));
-        if data.len() > self.tree.value_length_max(&inode.path) {
-            return Verdict::Stop;
-        }
-        let is_whole = is_own || file.state().supersedes(commit);
-        let update = DataUpdate { target, data, version: stat.version };
-        Verdict::Store(NewValue { update, is_whole })
     }
 
     /// Sends the `multi`, under the locks of all members.
     async fn send_values(
         &self,
         members: &[Member<'_>],
-        mut values: BTreeMap<InodeNo, NewValue>,
+        mut values: BTreeMap<InodeNo, Draft>,
     ) -> Result<BTreeMap<InodeNo, Content>> {
         let Some(first) = members.first() else { return Ok(BTreeMap::new()) };
         // Watchers get their events in the order of the operations.
-        let (numbers, updates): (Vec<_>, Vec<_>) = members
-            .iter()
-            .filter_map(|member| values.remove_entry(&member.inode.number))
-            .map(|(number, value)| (number, value.update))
-            .unzip();
+        let update = |Member { inode, .. }: &Member<'_>| {
+            let Value { data, version } = values.remove(&inode.number)?.value;
+            Some((inode.number, DataUpdate { target: Target::of(inode), data, version }))
+        };
+        let (numbers, updates): (Vec<_>, Vec<_>) = members.iter().filter_map(update).unzip();
 
         let fences = self.fences_of_all(members);
         let needs_session = members.iter().any(|member| member.file.needs_session());
