@@ -6,7 +6,7 @@
 //! than a `setData`. Such a close is committed by itself when its turn comes.
 //!
 //! If a batch fails, for example because of a concurrent write, it is retried with half as many
-//! closes.
+//! closes. After a failure for a quota, it first asks the servers which of its files exceed that.
 
 use fuser::Errno;
 use znodefs_mount_core::cache::Inode;
@@ -17,7 +17,7 @@ use znodefs_mount_core::kernel::NO_THREAD;
 
 use super::FileHandle;
 use super::close_queue::{KeptClose, QueuedClose};
-use super::commit::batched::{Member, put_back};
+use super::commit::batched::{Limits, Member, put_back};
 use super::commit::{CommitContext, Committer};
 use crate::failure::Result;
 
@@ -51,6 +51,7 @@ impl Committer {
     pub(crate) async fn commit_batch(&self, head: &QueuedClose<'_>) -> Result<()> {
         let kept = head.next_batch();
         let mut size = kept.len();
+        let mut limits = Limits::Ignore;
         while size >= BATCH_MIN {
             let Batch { members, positions, closes, .. } = self.plan_batch(&kept[..size]).await;
             if members.len() == 1 && closes < size {
@@ -58,21 +59,30 @@ impl Committer {
                 put_back(members);
                 break;
             }
-            match self.send_batch(members).await {
+            match self.send_batch(members, limits).await {
                 Ok(done) => {
                     let left_out = positions.get(done).copied();
                     if let Some(position) = left_out {
                         // The files after it were read in vain, which must not happen at each close.
                         head.limit_batch(position);
+                        if done == 0 {
+                            head.pause_batches();
+                        }
                     }
                     head.end_batch(&kept[..left_out.unwrap_or(closes)]);
                     break;
                 }
                 Err(failure) if failure.errno() == Errno::ETIMEDOUT => return Err(failure),
+                Err(failure) if failure.errno() == Errno::EDQUOT && limits == Limits::Ignore => {
+                    limits = Limits::Ask;
+                }
                 Err(failure) => {
                     tracing::debug!(closes, "a batch of commits has failed: {failure}");
                     size = closes / 2;
                     head.limit_batch(size);
+                    if size < BATCH_MIN {
+                        head.pause_batches();
+                    }
                 }
             }
         }

@@ -219,6 +219,10 @@ impl QueuedClose<'_> {
         self.queue.state.lock().limit_batch(closes);
     }
 
+    pub(super) fn pause_batches(&self) {
+        self.queue.state.lock().pause_batches(self.ticket);
+    }
+
     pub(crate) fn keep(&self) {
         self.queue.state.lock().keep(self.ticket);
     }

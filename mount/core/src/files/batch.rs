@@ -52,5 +52,39 @@ impl Draft {
     }
 }
 
+/// Whether a new value fits into a hard quota or a full tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fit {
+    Fits,
+    /// The servers would refuse it, also after the earlier commits of the batch.
+    Exceeds,
+    /// That depends on whether the earlier commits count against the same limit.
+    Unknown,
+}
+
+/// How the commits of a batch so far change the size of the tree.
+#[derive(Default)]
+pub struct Growth {
+    added: usize,
+    has_freed: bool,
+}
+
+impl Growth {
+    /// Adds a commit that changes the length of a file from `old` to `new`, if it fits. `length_max` is
+    /// the limit that the servers have named for the file, before the batch.
+    pub fn add(&mut self, old: usize, new: usize, length_max: Option<u64>) -> Fit {
+        let exceeds =
+            |length: usize| new > old && length_max.is_some_and(|max| length as u64 > max);
+        if exceeds(new) && !self.has_freed {
+            return Fit::Exceeds;
+        } else if exceeds(new + self.added) {
+            return Fit::Unknown;
+        }
+        self.added += new.saturating_sub(old);
+        self.has_freed |= new < old;
+        Fit::Fits
+    }
+}
+
 #[cfg(test)]
 mod tests;

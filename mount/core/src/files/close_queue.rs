@@ -96,8 +96,18 @@ pub struct CloseQueue<T> {
     by_inode: Index<InodeNo>,
     by_file: Index<FileId>,
     suspended: Index<HandleNo>,
+    pace: Pace,
+}
+
+/// How the batches of one recovery have adapted to their failures.
+#[derive(Default)]
+struct Pace {
     /// The size of the next batch, after one has failed.
-    batch_limit: Option<usize>,
+    limit: Option<usize>,
+    /// The closes with earlier tickets are committed one by one.
+    resumes_at: Ticket,
+    /// How many closes the last pause has spanned, unless a batch has succeeded since.
+    pause: u64,
 }
 
 impl<T> Default for CloseQueue<T> {
@@ -109,7 +119,7 @@ impl<T> Default for CloseQueue<T> {
             by_inode: Index::new(),
             by_file: Index::new(),
             suspended: Index::new(),
-            batch_limit: None,
+            pace: Pace::default(),
         }
     }
 }
@@ -232,12 +242,12 @@ impl<T> CloseQueue<T> {
 
     /// If a close is the head, returns it and the kept closes after it that a batch may commit.
     pub fn next_batch(&self, head: Ticket) -> Vec<Ticket> {
-        if self.head() != Some(head) {
+        if self.head() != Some(head) || head < self.pace.resumes_at {
             return Vec::new();
         }
         tickets_of(&self.by_stage, Stage::Kept)
             .take_while(|ticket| *ticket == head || self.entries[ticket].task != Task::Attempts)
-            .take(self.batch_limit.unwrap_or(usize::MAX).min(BATCH_MAX.get()))
+            .take(self.pace.limit.unwrap_or(usize::MAX).min(BATCH_MAX.get()))
             .collect()
     }
 
@@ -247,13 +257,23 @@ impl<T> CloseQueue<T> {
             return Vec::new();
         };
         self.advance(Stage::Kept, Stage::Committed, last);
-        self.batch_limit = self.batch_limit.map(|limit| limit.max(2 * committed.len()));
+        self.pace.limit = self.pace.limit.map(|limit| limit.max(2 * committed.len()));
+        if committed.len() > BATCH_MIN {
+            self.pace.pause = 0;
+        }
         self.up_to_head(first)
+    }
+
+    /// Records that no batch could commit the head. If the next files fail too, as when all exceed a
+    /// quota, each would pay for a batch in vain. So batches pause, for twice as many closes each time.
+    pub fn pause_batches(&mut self, head: Ticket) {
+        self.pace.pause = self.pace.pause.saturating_mul(2).max(BATCH_MIN as u64);
+        self.pace.resumes_at = Ticket(head.0.saturating_add(self.pace.pause));
     }
 
     /// Limits the next batch to this number of closes. The limit grows again with each success.
     pub fn limit_batch(&mut self, closes: usize) {
-        self.batch_limit = Some(closes.max(BATCH_MIN));
+        self.pace.limit = Some(closes.max(BATCH_MIN));
     }
 
     /// Removes a close that has ended. Returns the closes to wake.
@@ -266,7 +286,7 @@ impl<T> CloseQueue<T> {
         self.by_inode.remove(&(close.inode, ticket));
         self.by_file.remove(&(close.file, ticket));
         if !self.has_kept() {
-            self.batch_limit = None;
+            self.pace = Pace::default();
         }
 
         let mut woken = if was_head { self.up_to_head(ticket) } else { Vec::new() };

@@ -9,7 +9,7 @@ use futures_util::future::{join, join_all};
 use tokio::sync::MutexGuard;
 use znodefs_client::Operations;
 use znodefs_mount_core::cache::{Inode, Moment};
-use znodefs_mount_core::files::batch::{Draft, Verdict};
+use znodefs_mount_core::files::batch::{Draft, Fit, Growth, Verdict};
 use znodefs_mount_core::files::open_file::{Commit, Value};
 use znodefs_mount_core::files::policy::ErrorRecipient;
 use znodefs_mount_core::kernel::InodeNo;
@@ -31,6 +31,13 @@ pub(in crate::files) struct Member<'a> {
     pub _turn: MutexGuard<'a, ()>,
 }
 
+/// Whether a batch asks the servers how long each file may get, which costs a request for each.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::files) enum Limits {
+    Ignore,
+    Ask,
+}
+
 /// What a batch does with the changes of a member.
 enum Action {
     Store(Draft),
@@ -43,9 +50,17 @@ enum Action {
 impl Committer {
     /// Commits as many of the first members as possible, or reports their changes as lost, and
     /// returns their number. The other changes return to their buffers, as all do after a failure.
-    pub(in crate::files) async fn send_batch(&self, members: Vec<Member<'_>>) -> Result<usize> {
+    pub(in crate::files) async fn send_batch(
+        &self,
+        members: Vec<Member<'_>>,
+        limits: Limits,
+    ) -> Result<usize> {
         let sent_at = self.cache.moment();
-        let found = match self.read_members(&members).await {
+        let asked = if limits == Limits::Ask { &members[..] } else { &[] };
+        let asked = join_all(asked.iter().map(|it| self.tree.ask_length_max(&it.inode.path)));
+        let (found, lengths_max) = join(self.read_members(&members), asked).await;
+        let mut lengths_max = lengths_max.into_iter().map(|length| length.ok().flatten());
+        let found = match found {
             Ok(found) => found,
             Err(failure) => {
                 put_back(members);
@@ -55,11 +70,13 @@ impl Committer {
 
         let mut values = BTreeMap::<InodeNo, Draft>::new();
         let mut stored = Vec::new();
+        let mut growth = Growth::default();
         let mut done = 0;
         let mut members = members.into_iter();
         for member in members.by_ref() {
             let number = member.inode.number;
-            match self.judge(&member, values.get(&number).or(found.get(&number))) {
+            let draft = values.get(&number).or(found.get(&number));
+            match self.judge(&member, draft, &mut growth, lengths_max.next().flatten()) {
                 Action::Store(value) => {
                     values.insert(number, value);
                     stored.push(member);
@@ -127,7 +144,13 @@ impl Committer {
     }
 
     /// Decides about a member. `draft` is what the members before it have made of the file.
-    fn judge(&self, member: &Member<'_>, draft: Option<&Draft>) -> Action {
+    fn judge(
+        &self,
+        member: &Member<'_>,
+        draft: Option<&Draft>,
+        growth: &mut Growth,
+        length_max: Option<u64>,
+    ) -> Action {
         let Member { file, inode, commit, .. } = member;
         let is_in_place =
             self.cache.live_inode(inode.number).is_ok_and(|now| now.is_in_place_of(inode));
@@ -140,14 +163,22 @@ impl Committer {
         }
 
         let verdict = draft.judge(&mut file.state(), commit, is_late);
-        match verdict {
-            Verdict::Store(new)
-                if new.value.data.len() <= self.tree.value_length_max(&inode.path) =>
-            {
-                Action::Store(new)
+        let new = match verdict {
+            Verdict::Store(new) => new,
+            Verdict::Conflicts => return Action::Stop,
+            Verdict::Overtaken => return Action::Drop(overtaken(&Target::of(inode))),
+        };
+        let length = new.value.data.len();
+        if length > self.tree.value_length_max(&inode.path) {
+            return Action::Stop;
+        }
+        match growth.add(draft.value.data.len(), length, length_max) {
+            Fit::Fits => Action::Store(new),
+            Fit::Exceeds if is_late => {
+                let reason = "quota exceeded, or the tree is full";
+                Action::Drop(Failure::explained(Errno::EDQUOT, &inode.path, reason))
             }
-            Verdict::Store(_) | Verdict::Conflicts => Action::Stop,
-            Verdict::Overtaken => Action::Drop(overtaken(&Target::of(inode))),
+            Fit::Exceeds | Fit::Unknown => Action::Stop,
         }
     }
 

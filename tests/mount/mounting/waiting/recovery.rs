@@ -137,6 +137,36 @@ fn kept_files_do_not_exceed_a_hard_quota_together() {
     assert_eq!(metric(host.port, "lost_writes_total"), Some(5));
 }
 
+/// Lets 100 writers exit in an outage, during which `znode` runs with arguments that make all their
+/// commits fail. Returns the round trips of the recovery.
+fn fail_in_a_recovery(arguments: &str) -> (Host, u64) {
+    let server = Znoded::configured("enforceQuota=true\n", "");
+    let host = Host::of(server, Proxy::of, LASTING, "touch w/{100..199}");
+    write_in_an_outage(&host, 10, &["{100..199}"]);
+    let znode = format!("{} --servers {}", binary("znode").display(), host.server.address());
+    Shell::new(Path::new("/")).sh(&format!("{znode} {arguments}")).ok();
+    host.link.delay(Duration::from_millis(10));
+    let before = host.link.round_trips();
+    host.link.mend();
+    host.mount.sh("mkdir d/unrelated").ok();
+    let round_trips = host.link.round_trips() - before;
+    wait_for_the_last_close(&host);
+    assert_eq!(metric(host.port, "lost_writes_total"), Some(100));
+    (host, round_trips)
+}
+
+#[test]
+fn files_that_all_exceed_a_quota_are_dropped_together() {
+    let (_, round_trips) = fail_in_a_recovery("quota set /w --hard-bytes 10");
+    assert!(round_trips < 50, "{round_trips} round trips for 100 writers");
+}
+
+#[test]
+fn files_that_all_fail_do_not_each_pay_for_a_batch() {
+    let (_, round_trips) = fail_in_a_recovery("acl set --recursive /w world:anyone:r");
+    assert!(round_trips < 170, "{round_trips} round trips for 100 writers");
+}
+
 #[test]
 fn remembered_files_can_be_executed_and_mapped_while_many_closes_wait() {
     let host = Host::new("timeout=30,stale=1h", "cp $(type -P dash) e/sh");

@@ -173,6 +173,18 @@ fn a_late_value_that_equals_another_hosts_does_not_let_the_next_one_in() {
     }
 }
 
+#[test]
+fn a_value_exceeds_its_limit_only_if_no_earlier_commit_can_have_made_room() {
+    let mut growth = Growth::default();
+    let fits = [(0, 11), (0, 6), (0, 6), (0, 11), (20, 15), (0, 11)]
+        .map(|(old, new)| growth.add(old, new, Some(10)));
+    assert_eq!(
+        fits,
+        [Fit::Exceeds, Fit::Fits, Fit::Unknown, Fit::Exceeds, Fit::Fits, Fit::Unknown]
+    );
+    assert_eq!(growth.add(0, 1000, None), Fit::Fits);
+}
+
 fn write() -> impl Strategy<Value = Write> {
     let text = || proptest::sample::select(vec![OLD, "new", "n"]);
     prop_oneof![

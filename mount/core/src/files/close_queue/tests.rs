@@ -88,6 +88,20 @@ fn a_limit_on_batches_grows_with_each_success() {
     }
 }
 
+#[test]
+fn batches_that_commit_nothing_become_rare_and_are_still_tried() {
+    let (mut queue, tickets) = kept(300);
+    let mut tried = Vec::new();
+    for head in tickets {
+        if !queue.next_batch(head).is_empty() {
+            tried.push(head.0);
+            queue.pause_batches(head);
+        }
+        queue.remove(head);
+    }
+    assert_eq!(tried, [0, 2, 6, 14, 30, 62, 126, 254]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
