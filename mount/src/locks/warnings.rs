@@ -13,6 +13,7 @@ pub(crate) enum Topic {
     LockedDirectory,
     /// A bind mount of a file that was removed or replaced.
     BoundFile,
+    LostData,
 }
 
 impl Locks {

@@ -33,6 +33,10 @@ pub use limit::Limiter;
 use queue::{LOG, LogQueue};
 use sink::LogSink;
 
+/// The `name:` of events that are not rate-limited, because each is the only record of something. Their
+/// source must not repeat a line without limit.
+pub const NEVER_SUPPRESSED: &str = "never suppressed";
+
 /// The maximum length of a message in characters. Longer than a field, since untrusted text belongs
 /// in fields.
 const MESSAGE_LENGTH_MAX: usize = 1000;

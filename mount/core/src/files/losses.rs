@@ -19,6 +19,16 @@ pub struct Losses {
     pub count: usize,
     /// The last loss of each path, oldest first.
     latest: VecDeque<Loss>,
+    #[serde(default, skip_serializing_if = "crate::state::is_for_last_release")]
+    left_out: LeftOut,
+}
+
+/// The losses that newer ones have pushed out of the list.
+#[derive(Default, Clone, Serialize, Deserialize)]
+struct LeftOut {
+    count: usize,
+    /// When the last of them would have left the list by itself.
+    until: Duration,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -45,19 +55,32 @@ impl Losses {
 
     fn list(&mut self, loss: Loss) {
         self.latest.retain(|earlier| earlier.path != loss.path);
-        if self.latest.len() == LISTED_MAX {
-            self.latest.pop_front();
+        if self.latest.len() == LISTED_MAX
+            && let Some(oldest) = self.latest.pop_front()
+        {
+            let count = self.left_out(loss.time) + 1;
+            self.left_out = LeftOut { count, until: oldest.time + LISTED_FOR };
         }
         self.latest.push_back(loss);
     }
 
+    fn left_out(&self, now: Duration) -> usize {
+        if now < self.left_out.until { self.left_out.count } else { 0 }
+    }
+
     pub fn problems(&self, now: Duration) -> impl Iterator<Item = String> {
         let recent = self.latest.iter().filter(move |loss| now < loss.time + LISTED_FOR);
-        recent.map(|loss| {
+        let listed = recent.map(|loss| {
             let reason = escape::whole(loss.reason.as_deref().unwrap_or("see the log"));
             let remedy = if loss.was_rename_refused { REFUSAL } else { "" };
             format!("data written to {} was lost: {reason}{remedy}", escape::whole(&loss.path))
-        })
+        });
+        let left_out = Some(self.left_out(now)).filter(|count| *count > 0).map(|count| {
+            format!(
+                "earlier losses not listed here: {count} (search the log for 'written data lost')"
+            )
+        });
+        listed.chain(left_out)
     }
 }
 
@@ -73,7 +96,9 @@ mod tests {
             losses.record(path, "quota exceeded".into(), time);
         }
         assert_eq!(losses.count, 101);
-        assert_eq!(losses.problems(Duration::from_secs(100)).count(), LISTED_MAX);
+        let all: Vec<_> = losses.problems(Duration::from_secs(100)).collect();
+        assert_eq!(all.len(), LISTED_MAX + 1);
+        assert!(all[LISTED_MAX].starts_with("earlier losses not listed here: 84 "));
         let last: Vec<_> = losses.problems(LISTED_FOR + Duration::from_secs(98)).collect();
         assert_eq!(last, ["data written to /99 was lost: quota exceeded"]);
 

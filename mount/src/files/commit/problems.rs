@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use fuser::Errno;
 use znodefs_common::mount_request::is_temporary;
+use znodefs_common::program::log::NEVER_SUPPRESSED;
 use znodefs_mount_core::cache::Inode;
 use znodefs_mount_core::files::open_file::Commit;
 use znodefs_mount_core::files::policy::Trigger;
@@ -17,6 +18,7 @@ use znodefs_mount_core::files::rewrites::describe;
 use super::Committer;
 use crate::failure::Failure;
 use crate::files::FileHandle;
+use crate::locks::warnings::Topic;
 use crate::tree::CallProgress;
 
 impl Committer {
@@ -59,7 +61,12 @@ impl Committer {
             self.cache.inode(file.inode).map_or("an unknown file".into(), |inode| inode.path);
         let reason = reason.to_string();
         if std::mem::replace(&mut *file.logged_loss.lock(), reason.clone()) != reason {
-            tracing::error!(%path, "written data lost: {reason}");
+            // The log names every file, and limits only the rate of repetitions.
+            if self.locks.is_due(Topic::LostData, &path) {
+                tracing::error!(name: NEVER_SUPPRESSED, { path = %path }, "written data lost: {reason}");
+            } else {
+                tracing::error!(%path, "written data lost: {reason}");
+            }
         }
         if !file.has_returned_failure() && !Path::new(&*path).file_name().is_some_and(is_temporary)
         {

@@ -84,7 +84,7 @@ impl LogQueue {
     /// Returns whether this place in the source may log another line. Debug and trace lines are not
     /// limited, since the operator asked for them.
     pub(crate) fn admits(&self, metadata: &Metadata<'_>) -> bool {
-        if *metadata.level() > Level::INFO {
+        if *metadata.level() > Level::INFO || metadata.name() == super::NEVER_SUPPRESSED {
             return true;
         }
         let now = self.started.elapsed();

@@ -168,6 +168,21 @@ fn files_that_all_fail_do_not_each_pay_for_a_batch() {
 }
 
 #[test]
+fn the_log_names_every_lost_file_and_the_list_counts_those_that_it_leaves_out() {
+    let mut host = Host::new(LASTING, "touch w/{100..139}");
+    write_in_an_outage(&host, 1, &["{100..139}"]);
+    host.server.mount(&[]).sh("echo newer | tee w/*").ok();
+    host.link.mend();
+    wait_for_the_last_close(&host);
+    for name in 100..140 {
+        host.mount.process().wait_for_log(&format!("path=/w/{name}"));
+    }
+    let problems = host.mount.sh("cat @status/problems").ok();
+    assert_eq!(problems.matches("was lost").count(), 16, "{problems}");
+    assert!(problems.contains("not listed here: 24 "), "{problems}");
+}
+
+#[test]
 fn remembered_files_can_be_executed_and_mapped_while_many_closes_wait() {
     let host = Host::new("timeout=30,stale=1h", "cp $(type -P dash) e/sh");
     host.mount.sh("cat e/sh e/b >/dev/null").ok();
