@@ -19,6 +19,7 @@ use znodefs_mount_core::cache::page_cache::{Lease, Pages};
 use znodefs_mount_core::cache::replies::ReplyCache;
 use znodefs_mount_core::events::remote_changes::ChangeNo;
 use znodefs_mount_core::kernel::{Forget, InodeNo};
+use znodefs_mount_core::metadata::Dated;
 use znodefs_mount_core::view::effects::ViewEffect;
 use znodefs_mount_core::view::{KernelView, ViewOptions};
 use znodefs_mount_core::znode::{Content, Znode};
@@ -300,11 +301,11 @@ impl Cache {
 
     /// Returns a stat with the `mtime` that programs see: it includes the last change of a
     /// directory's entries, and none of the mount's [bookkeeping](file_times).
-    pub(crate) fn dated(&self, path: &str, stat: Stat, is_directory: bool) -> Stat {
+    pub(crate) fn dated(&self, path: &str, stat: Stat, is_directory: bool) -> Dated {
         if is_directory {
             self.lock().date(path, stat, self.since_epoch())
         } else {
-            Stat { mtime: self.file_times.lock().shown(stat).mtime, ..stat }
+            Dated::from(&Stat { mtime: self.file_times.lock().shown(stat).mtime, ..stat })
         }
     }
 

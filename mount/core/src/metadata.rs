@@ -251,8 +251,9 @@ impl Metadata {
     }
 
     /// Returns the modification and access times of a znode.
-    pub fn times(&self, stat: &Stat, is_directory: bool) -> (SystemTime, SystemTime) {
-        let natural = natural_time(stat, is_directory);
+    pub fn times(&self, dated: impl Into<Dated>, is_directory: bool) -> (SystemTime, SystemTime) {
+        let dated: Dated = dated.into();
+        let (stat, natural) = (&dated.stat, natural_time(dated, is_directory));
         let Some(times) = self.times else { return (natural, natural) };
         // Reads do not update the access time.
         let accessed = time_of(times.accessed);
@@ -277,11 +278,26 @@ pub fn staying_closed(new: Vec<Acl>, old: &[Acl], is_file: bool) -> Vec<Acl> {
     Metadata { mode: metadata.mode.or(Some(CLOSED_MODE)), ..metadata }.stored_in(&new)
 }
 
+/// A stat with the `mtime` that programs see, more precisely than in milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Dated {
+    pub stat: Stat,
+    /// By how much `stat.mtime` was rounded up.
+    pub rounding: Duration,
+}
+
+impl From<&Stat> for Dated {
+    fn from(stat: &Stat) -> Dated {
+        Dated { stat: *stat, rounding: Duration::ZERO }
+    }
+}
+
 /// Returns the time of a znode without stored times. ZooKeeper counts changes of the children but
 /// does not date them, so each adds a microsecond, which programs that compare directory times
 /// notice. Changes are less frequent than that, so the time does not run ahead of the clock.
-pub fn natural_time(stat: &Stat, is_directory: bool) -> SystemTime {
-    let time = time_of(i128::from(stat.mtime) * 1_000_000);
+pub fn natural_time(dated: impl Into<Dated>, is_directory: bool) -> SystemTime {
+    let Dated { stat, rounding } = dated.into();
+    let time = time_of(i128::from(stat.mtime) * 1_000_000 - i128::from(rounding.subsec_nanos()));
     let changes = if is_directory { stat.cversion as u32 } else { 0 };
     time + Duration::from_micros(changes.into())
 }

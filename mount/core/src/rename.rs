@@ -1,6 +1,7 @@
 //! Builds the operations that make up a rename as a single multi. No I/O.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use znodefs_wire::lock::directory::{VERSION, is_marked};
@@ -9,7 +10,7 @@ use znodefs_wire::{
     Acl, CreateMode, FRAME_LENGTH_MAX_DEFAULT, Request, Response, SessionId, Stat, Zxid, path,
 };
 
-use crate::metadata::{Created, Expiry, Metadata, Times, nanoseconds};
+use crate::metadata::{Created, Dated, Expiry, Metadata, Times, nanoseconds};
 use crate::znode::Znode;
 
 /// The maximum number of znodes to move.
@@ -25,6 +26,8 @@ pub struct MovedZnode {
     pub path: String,
     pub data: Option<Bytes>,
     pub stat: Stat,
+    /// See [`Dated`].
+    pub rounding: Duration,
     pub acl: Vec<Acl>,
 }
 
@@ -42,7 +45,8 @@ impl MovedZnode {
         /// metadata.
         const AGE_MAX: i128 = 2_000_000_000;
         let metadata = Metadata::of(&self.acl);
-        let (modified, accessed) = metadata.times(&self.stat, self.is_directory());
+        let dated = Dated { stat: self.stat, rounding: self.rounding };
+        let (modified, accessed) = metadata.times(dated, self.is_directory());
         let modified = nanoseconds(modified);
         let accessed = nanoseconds(accessed);
         // Times set by a program are always stored: rsync and make compare them exactly.
@@ -315,7 +319,7 @@ mod tests {
     fn source(path: &str, version: i32) -> MovedZnode {
         let stat = Stat { version, ..Stat::default() };
         let data = Some(Bytes::from(path.to_string()));
-        MovedZnode { path: path.into(), data, stat, acl: Acl::open() }
+        MovedZnode { path: path.into(), data, stat, rounding: Duration::ZERO, acl: Acl::open() }
     }
 
     fn words(operations: &[RenameOperation]) -> Vec<String> {

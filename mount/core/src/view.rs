@@ -51,6 +51,7 @@ use crate::events::remote_changes::RemoteChanges;
 use crate::files::expiring::ExpiringFiles;
 use crate::kernel::InodeNo;
 use crate::limit::Limit;
+use crate::metadata::Dated;
 use crate::metadata::permission::ProvedIdentities;
 use effects::Effects;
 
@@ -402,7 +403,7 @@ impl KernelView {
     }
 
     /// Returns a directory's stat with an `mtime` that includes the last change of its entries.
-    pub fn date(&mut self, directory: &str, stat: Stat, wall: Duration) -> Stat {
+    pub fn date(&mut self, directory: &str, stat: Stat, wall: Duration) -> Dated {
         self.directory_times.date(directory, stat, self.replies.now, wall)
     }
 

@@ -388,8 +388,8 @@ async fn set_times(
     let is_directory = inode.shape.is_directory();
     let stored = store(fs, inode, |znode| {
         let mut metadata = Metadata::of(&znode.acl);
-        let stat = fs.cache.dated(&inode.path, znode.stat, is_directory);
-        let (modified, accessed) = metadata.times(&stat, is_directory);
+        let dated = fs.cache.dated(&inode.path, znode.stat, is_directory);
+        let (modified, accessed) = metadata.times(dated, is_directory);
         let new = |asked, old| match asked {
             Some(TimeOrNow::SpecificTime(time)) => nanoseconds(time),
             Some(TimeOrNow::Now) => nanoseconds(now),

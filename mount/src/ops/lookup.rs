@@ -11,7 +11,7 @@ use fuser::{Errno, FileAttr, FileType};
 use znodefs_client::Operations;
 use znodefs_mount_core::cache::{Dentry, Inode};
 use znodefs_mount_core::kernel::{HandleNo, InodeNo};
-use znodefs_mount_core::metadata::{Metadata, natural_time};
+use znodefs_mount_core::metadata::{Dated, Metadata, natural_time};
 use znodefs_mount_core::naming::NAME_LENGTH_MAX;
 use znodefs_mount_core::stale::last_known::Read;
 use znodefs_mount_core::view::KernelView;
@@ -162,10 +162,11 @@ pub(crate) fn cached_attributes(fs: &Filesystem, number: InodeNo) -> Option<File
 /// Returns the reply for an inode, with the pending changes of its open files.
 pub(crate) fn entry(fs: &Filesystem, view: &mut KernelView, inode: &Inode) -> LookupReply {
     let mut stat = inode.znode.stat;
+    let mut rounding = Duration::ZERO;
     let acl = &inode.znode.acl;
     let is_directory = inode.shape.is_directory();
     let size = if is_directory {
-        stat = view.date(&inode.path, stat, fs.cache.since_epoch());
+        Dated { stat, rounding } = view.date(&inode.path, stat, fs.cache.since_epoch());
         stat.num_children.max(0) as usize
     } else {
         stat = fs.cache.file_times.lock().shown(stat);
@@ -186,11 +187,12 @@ pub(crate) fn entry(fs: &Filesystem, view: &mut KernelView, inode: &Inode) -> Lo
         _ => permissions,
     };
 
-    let (mtime, atime) = metadata.times(&stat, is_directory);
+    let dated = Dated { stat, rounding };
+    let (mtime, atime) = metadata.times(dated, is_directory);
     // ZooKeeper has no timestamp for the ACL, which stores mode, owner and times. So each ACL
     // version adds a microsecond to the ctime.
     let ctime =
-        natural_time(&stat, is_directory) + Duration::from_micros((stat.aversion as u32).into());
+        natural_time(dated, is_directory) + Duration::from_micros((stat.aversion as u32).into());
 
     let plain = with_size(fs.access.attributes(inode.number, kind, perm), size);
     let nlink = (inode.is_live() || view.inodes().is_retired(inode.number)).into();

@@ -196,7 +196,10 @@ impl Tree {
                         Some(children) => children.await?,
                         None => Default::default(),
                     };
-                    Ok::<_, Error>((MovedZnode { path, data, stat, acl }, names))
+                    Ok::<_, Error>((
+                        MovedZnode { path, data, stat, rounding: Default::default(), acl },
+                        names,
+                    ))
                 }
             };
 

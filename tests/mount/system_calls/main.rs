@@ -6,6 +6,7 @@ mod attributes;
 mod closed_times;
 mod data;
 mod directories;
+mod directory_times;
 mod documented;
 mod local;
 mod names;

@@ -6,6 +6,7 @@ use fuser::Errno;
 use znodefs_client::recipe::lock_directory::is_lock_directory;
 use znodefs_mount_core::cache::{Dentry, Inode};
 use znodefs_mount_core::kernel::InodeNo;
+use znodefs_mount_core::metadata::Dated;
 use znodefs_mount_core::naming::FileName;
 use znodefs_mount_core::naming::suffix::Suffix;
 use znodefs_mount_core::rename::MovedZnode;
@@ -123,9 +124,9 @@ impl Name {
         let path = self.path.clone();
         let acl = inode.znode.acl.to_vec();
         let is_directory = false;
-        let stat = fs.cache.dated(&path, stat, is_directory);
+        let Dated { stat, rounding } = fs.cache.dated(&path, stat, is_directory);
         (stat.aversion == inode.znode.stat.aversion)
-            .then(|| vec![MovedZnode { path, data, stat, acl }])
+            .then(|| vec![MovedZnode { path, data, stat, rounding, acl }])
     }
 
     /// Reads the subtree that the rename will move, with the times that programs see.
@@ -137,7 +138,8 @@ impl Name {
         let sources = fs.tree.read_subtree(&self.path, shape.is_directory()).await?;
         let Some(mut sources) = sources else { return Ok(Attempt::Retry) };
         for source in &mut sources {
-            source.stat = fs.cache.dated(&source.path, source.stat, source.is_directory());
+            Dated { stat: source.stat, rounding: source.rounding } =
+                fs.cache.dated(&source.path, source.stat, source.is_directory());
         }
         Ok(Attempt::Done(sources))
     }

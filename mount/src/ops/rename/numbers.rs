@@ -16,7 +16,7 @@ use super::name::Name;
 /// Stores each source's inode number in its metadata. `sources` has parents before their children.
 pub(super) fn carry(inodes: &InodeTable, [from, to]: [&Name; 2], sources: &mut [MovedZnode]) {
     let mut directories = HashMap::<&str, InodeNo>::new();
-    for MovedZnode { path, data, stat, acl } in sources {
+    for MovedZnode { path, data, stat, acl, .. } in sources {
         let is_in_root = false;
         let name = naming::file_name(path::name(path), is_in_root);
         let parent = path::parent(path).and_then(|parent| directories.get(parent));
