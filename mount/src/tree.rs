@@ -30,6 +30,7 @@ use znodefs_client::recipe::EventHub;
 use znodefs_client::{Error, Operations, Reply, SessionState};
 use znodefs_wire::{FRAME_LENGTH_MAX_DEFAULT, Request, SessionId, Stat, Zxid};
 
+use crate::kernel::mutex::Mutex;
 use crate::kernel::{Timer, Waiting};
 use crate::options::MountOptions;
 use acl_table::holder_names;
@@ -156,6 +157,8 @@ pub(crate) struct Tree {
 pub(crate) struct SavedTree {
     markers: once::Idle,
     stale: Option<stale::SavedStale>,
+    #[serde(default, skip_serializing_if = "znodefs_mount_core::state::is_for_last_release")]
+    quota: quota::QuotaData,
 }
 
 #[derive(Default)]
@@ -179,6 +182,8 @@ struct Shared {
     /// The last number of znodes that the servers have reported.
     count: AtomicU64,
     is_count_unsupported: AtomicBool,
+    /// The quota of the root, as last reported.
+    quota: Mutex<quota::QuotaData>,
 }
 
 impl Tree {
@@ -322,15 +327,17 @@ impl Tree {
         self.or_known(asked, |_| Some(last())).await.unwrap_or(0)
     }
 
-    /// Returns the markers of the session for a take-over, and the cache of `-o stale`, which
-    /// cannot be read again during an outage.
+    /// Returns the markers of the session for a take-over. Also returns the quota and the cache of
+    /// `-o stale`, which cannot be read again during an outage.
     pub(crate) fn save(&self) -> SavedTree {
         let markers = self.shared.markers.0.lock().clone();
-        SavedTree { markers, stale: self.stale().map(|stale| stale.save()) }
+        let quota = self.shared.quota.lock().clone();
+        SavedTree { markers, quota, stale: self.stale().map(|stale| stale.save()) }
     }
 
     pub(crate) fn load(&self, saved: SavedTree) {
         *self.shared.markers.0.lock() = saved.markers;
+        *self.shared.quota.lock() = saved.quota;
         if let Some((stale, saved)) = self.stale().zip(saved.stale) {
             stale.load(saved);
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use znodefs_tests::deadline::{Deadline, pause};
-use znodefs_tests::{Mount, Process, Server, Shell, WireClient, Znoded, wait_until};
+use znodefs_tests::{Mount, Process, Proxy, Server, Shell, WireClient, Znoded, binary, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(20);
 
@@ -46,6 +46,26 @@ fn stat_and_df_return_quickly_during_an_outage() {
         mount.sh("echo more >> d/f").ok();
         wait_until("the new size is shown", LIMIT, || shell.sh(looks).stdout.contains("file11"));
     });
+}
+
+#[test]
+fn df_repeats_the_last_figures_of_a_quota_during_an_outage() {
+    let server = Znoded::configured("enforceQuota=true\n", "");
+    let znode = format!("{} --servers {}", binary("znode").display(), server.address());
+    let shell = Shell::new(Path::new("/"));
+    shell.sh(&format!("{znode} create /team && {znode} quota set /team --hard-bytes 409600")).ok();
+    let link = Proxy::of(&server.address());
+    let mount = Mount::of(&format!("{}/team", link.address()), &[]);
+    let df = || shell.sh(&format!("df -k --output=size,used {} | sed 1d | xargs", mount.display()));
+    mount.sh("head -c 40960 /dev/zero > f").ok();
+    assert_eq!(df().ok(), "400 40\n");
+    link.cut();
+    assert_eq!(df().ok(), "400 40\n");
+
+    shell.sh(&format!("{znode} quota rm /team")).ok();
+    link.mend();
+    mount.sh("sync -d .").ok();
+    assert!(df().ok().starts_with("1073741824 "));
 }
 
 #[test]
