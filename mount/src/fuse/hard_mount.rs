@@ -447,9 +447,12 @@ impl<'a> PendingCall<'a> {
         hard::commit_before_release(self.fs, *handle).await
     }
 
-    /// Returns the caller's user ID. The kernel sends some calls, such as RELEASE, in its own name.
+    /// Returns the caller's user ID. The kernel sends some calls in its own name. A RELEASE is one
+    /// of them, even if it names the thread that has closed the file.
     pub(super) fn user(&self) -> Option<u32> {
-        (self.caller.thread.0 != 0 || self.caller.uid != 0).then_some(self.caller.uid)
+        let is_of_kernel = matches!(self.call, Call::Release(_))
+            || self.caller.thread == NO_THREAD && self.caller.uid == 0;
+        (!is_of_kernel).then_some(self.caller.uid)
     }
 
     /// Runs the call once.

@@ -2,7 +2,7 @@
 //! process, however that ends.
 
 use nix::sys::signal::Signal;
-use znodefs_tests::{Background, World, on_every_backend};
+use znodefs_tests::{Background, Server, World, Znoded, binary, on_every_backend};
 
 use crate::wait_until_gone;
 
@@ -175,3 +175,20 @@ on_every_backend!(
     the_end_of_a_thread_does_not_end_the_znode,
     a_mapping_keeps_a_file_open,
 );
+
+#[test]
+fn the_history_names_no_user_for_the_end_of_a_file_with_its_descriptor() {
+    let server = Znoded::owner_only();
+    let mount = server.mount(&[]);
+    let znode = binary("znode").display().to_string();
+    let script = format!("(exec 9> held@fd); {znode} fs register -d up member true; : > f; rm f");
+    mount.sh(&format!("{script}; while [ -e held -o -e member ]; do sleep 0.05; done")).ok();
+    let address = server.address();
+    let has_user = |name| {
+        let last =
+            mount.sh(&format!("{znode} --servers {address} history /{name} | sed -n 1p")).ok();
+        assert!(last.contains("delete") && last.contains("reported: host"), "{last}");
+        last.contains(", uid ")
+    };
+    assert_eq!(["held", "member", "f"].map(has_user), [false, false, true]);
+}
