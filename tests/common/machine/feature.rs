@@ -35,6 +35,8 @@ pub enum Feature {
     Overlays,
     /// `unshare --pid`.
     PidNamespaces,
+    /// `FUSE_NOTIFY_RESEND`, with which a take-over passes on the calls that wait for a server.
+    ResentCalls,
     /// The rights of root, such as becoming another user.
     Root,
     /// Small file systems in memory.
@@ -72,6 +74,7 @@ impl Feature {
             Feature::NetworkNamespaces => "network namespaces for tests",
             Feature::Overlays => "overlay file systems for tests",
             Feature::PidNamespaces => "PID namespaces for tests",
+            Feature::ResentCalls => "kernel that can resend calls",
             Feature::Root => "root user for tests",
             Feature::Tmpfs => "tmpfs for tests",
             Feature::Tracing => "tracing of system calls",
@@ -87,10 +90,7 @@ impl Feature {
             Feature::Autofs => run("set -o pipefail
                 unshare --mount --propagation private \
                     mount -i -t autofs -o fd=1,minproto=5,maxproto=5,direct probe . | cat"),
-            Feature::ExpiringNames => {
-                run("{ echo 6.2; uname -r; } | sort --version-sort --check=quiet ||
-                { echo 'that needs Linux 6.2' >&2; exit 1; }")
-            }
+            Feature::ExpiringNames => has_linux("6.2"),
             Feature::FrozenDisks => run("mkdir disk && mkfs.ext4 -q image 8m >/dev/null &&
                 exec unshare --mount --propagation private \
                     sh -c 'mount -o loop image disk && fsfreeze -f disk && fsfreeze -u disk'"),
@@ -109,6 +109,7 @@ impl Feature {
                 cd /run; mkdir upper work
                 mount -t overlay -o lowerdir=/etc,upperdir=upper,workdir=work probe /etc'"),
             Feature::PidNamespaces => run("exec unshare --pid --fork true"),
+            Feature::ResentCalls => has_linux("6.9"),
             Feature::Root => {
                 run("[ $EUID = 0 ] || { echo 'they run as another user' >&2; exit 1; }")
             }
@@ -127,6 +128,13 @@ impl Feature {
                 echo 'it does not name the function' >&2; exit 1"),
         }
     }
+}
+
+fn has_linux(version: &str) -> Result<(), String> {
+    run(&format!(
+        "{{ echo {version}; uname -r; }} | sort --version-sort --check=quiet ||
+        {{ echo 'that needs Linux {version}' >&2; exit 1; }}"
+    ))
 }
 
 /// Runs a script in an empty directory. The first line on standard error is the error.

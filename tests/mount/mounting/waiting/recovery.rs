@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use znodefs_common::mount_request::{ask_leader, check_lock};
 use znodefs_tests::proxy::Severance;
+use znodefs_tests::{Feature, LastRelease};
 
 use super::*;
 
@@ -180,6 +181,29 @@ fn the_log_names_every_lost_file_and_the_list_counts_those_that_it_leaves_out() 
     let problems = host.mount.sh("cat @status/problems").ok();
     assert_eq!(problems.matches("was lost").count(), 16, "{problems}");
     assert!(problems.contains("not listed here: 24 "), "{problems}");
+}
+
+#[test]
+fn kept_closes_pass_from_and_to_the_last_release() {
+    let Some(release) = LastRelease::find() else { return };
+    if !Feature::ResentCalls.is_available() {
+        return;
+    }
+    let last = release.binary("znode-mount");
+    let mut host = Host::new(LASTING, "echo old | tee w/{1..4} w/log");
+    let take_over = |host: &mut Host, program: &Path| {
+        host.mount.take_over_by(program, &["-o", &host.options, host.link.address()]);
+    };
+    take_over(&mut host, &last);
+    write_in_an_outage(&host, 1, &["{1..4} log"]);
+    host.server.mount(&[]).sh("echo newer >w/4").ok();
+    for program in [&binary("znode-mount"), &last, &binary("znode-mount")] {
+        take_over(&mut host, program);
+    }
+    host.link.mend();
+    wait_for_the_last_close(&host);
+    assert_eq!(host.mount.sh("cat w/* | xargs").ok(), "1 2 3 newer old log\n");
+    assert_eq!(metric(host.port, "lost_writes_total"), Some(1));
 }
 
 #[test]
