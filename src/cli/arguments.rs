@@ -32,6 +32,7 @@ pub fn parse_path(text: &str) -> Result<String, String> {
     match path::validate(&path) {
         Ok(()) => Ok(path),
         Err(_) if !path.is_empty() && path::validate(&format!("/{path}")).is_ok() => {
+            let path = znodefs_wire::escape::without_password(&path);
             Err(format!("must start with / (did you mean '/{path}'?)"))
         }
         Err(error) => Err(error.reason.to_string()),

@@ -76,7 +76,7 @@ impl Location {
                 Ok(standalone(path.parent().filter(|_| is_inner).unwrap_or(path)))
             }
             Err(error) => {
-                let path = path.display();
+                let path = znodefs_wire::escape::without_password(&path.to_string_lossy());
                 let message = format!(
                     "cannot read {path}: {error}; expected a dataDir or a configuration file"
                 );

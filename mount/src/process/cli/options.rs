@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use znodefs_common::connection::IdentityFiles;
+use znodefs_wire::escape::without_password;
 
 use crate::options::MountOptions;
 pub(super) use table::help;
@@ -83,7 +84,7 @@ impl Accounts for SystemAccounts {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(crate) enum OptionError {
     /// An unknown option as the user wrote it, with similar known names to suggest.
-    #[error("unknown mount option {name:?}{}", suggestion(.nearest))]
+    #[error("unknown mount option {:?}{}", without_password(.name), suggestion(.nearest))]
     Unknown { name: String, nearest: Vec<&'static str> },
     #[error("mount option {name} requires a value, such as {name}={example}")]
     ValueMissing { name: &'static str, example: &'static str },
