@@ -1,6 +1,6 @@
 //! Answers a client's [query](znodefs_common::history) from the files of the running replica. Each query has
-//! a thread with a low priority, which shares nothing with those that serve requests except single
-//! lookups in the tree.
+//! a thread, which shares nothing with those that serve requests except lookups in the tree. It keeps
+//! the normal priority: on a busy machine, writes would wait for a slow thread that holds the tree's lock.
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -31,7 +31,6 @@ const QUERIES_MAX: usize = 4;
 const MEMORY_MAX: u64 = 128 << 20;
 /// The bytes of changes that it may keep besides.
 const KEPT_LENGTH_MAX: usize = 32 << 20;
-const NICENESS: i32 = 10;
 /// How often a client hears from a query that has nothing to report.
 const PULSE_MS: u64 = 200;
 /// How long the log may take to get what the tree has applied, and how often to look.
@@ -86,8 +85,6 @@ pub(crate) fn start(
     let run = Run { shared: Arc::clone(shared), pipe: Arc::clone(&pipe), asker };
     let started = run.admit(&query).and_then(|slot| {
         let work = move || {
-            // On Linux, this changes only the calling thread.
-            let _ = rustix::process::setpriority_process(None, NICENESS);
             let end = run.answer(&query).unwrap_or_else(|error| run.explain(error));
             // The client may send its next query as soon as it has the end.
             drop(slot);
