@@ -161,3 +161,30 @@ fn join_and_each_error_name_an_old_key_in_the_users_home() {
     machines.sh("web1", &mount).fails(&format!("as revoked; the key comes from {FILE}"));
     names_file("chmod 0 ~/.config/znodefs/host.pem; znode ls /billing");
 }
+
+#[test]
+fn a_mount_that_an_earlier_job_has_left_does_not_fail_the_next_join() {
+    let Some(machines) = shared_host() else { return };
+    machines.sh("web1", "mknod -m 666 /srv/fuse c 10 229; mount --bind /srv/fuse /dev/fuse").ok();
+    let job = |name: &str, group: &str| {
+        let script = format!(
+            "znode ensemble add prod {name} --service --group {group} >/dev/null
+            ssh billing@web1 znode ensemble join --mount /srv/billing/{name} --path /{group} - \
+                < prod/{name}.bundle"
+        );
+        machines.sh("admin", &script)
+    };
+    job("killed", "billing").ok();
+    let kill =
+        "p=$(pgrep -f '^[^ ]*znode-mount.*/srv/billing/killed'); kill -STOP $p; kill -KILL $p";
+    machines.sh("web1", kill).ok();
+    let next = job("revoked", "billing");
+    assert_eq!((next.code, &*next.stderr), (0, ""));
+
+    let change = format!("znode ensemble revoke prod revoked; {ADMIN} access /other --write other");
+    machines.sh("admin", &change).ok();
+    let last = job("last", "other");
+    assert!(last.stderr.contains("/srv/billing/revoked keeps the old key"), "{last:?}");
+    last.ok();
+    machines.sh("web1", &as_user("billing", "touch ~/last/f")).ok();
+}

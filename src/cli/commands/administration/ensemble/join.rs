@@ -173,7 +173,7 @@ impl JoinCommand {
             let place = Path::new(running);
             if real.as_deref() != Some(place) {
                 let options = installation.mount_options(&unit_instance(running), None, None)?;
-                home::mount(&installation.client_file(), place, &options)?;
+                home::reload(&installation.client_file(), place, &options);
             }
         }
         let Some((mountpoint, real)) = self.mount.as_ref().zip(real) else {

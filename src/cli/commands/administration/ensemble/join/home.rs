@@ -7,13 +7,17 @@ use std::process::{Command, Stdio};
 
 use znodefs_common::program::mount_table::is_of_dead_mount;
 
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, print_message};
 use crate::cli::setup::files::{self, cannot};
 use crate::cli::setup::machine;
 
+fn is_dead(mountpoint: &Path) -> bool {
+    nix::sys::statvfs::statvfs(mountpoint).is_err_and(is_of_dead_mount)
+}
+
 /// Creates a mountpoint, or removes a dead mount from it. Returns its path without symbolic links.
 pub(super) fn prepare(mountpoint: &Path) -> Result<PathBuf, Failure> {
-    if nix::sys::statvfs::statvfs(mountpoint).is_err_and(is_of_dead_mount) {
+    if is_dead(mountpoint) {
         run(Command::new("fusermount3").arg("-uz").arg(mountpoint), mountpoint)?;
     }
     files::create_directory(mountpoint, 0o700)?;
@@ -42,6 +46,14 @@ pub(super) fn mount(source: &Path, mountpoint: &Path, options: &str) -> Result<(
     let started = run(&mut start, mountpoint);
     set_mode(if started.is_ok() { old & !0o222 } else { old })?;
     started
+}
+
+/// Gives the new key to a mount that the command does not name. An earlier job may have left that
+/// mount behind, so it must not keep the next job from getting its own.
+pub(super) fn reload(source: &Path, mountpoint: &Path, options: &str) {
+    if !is_dead(mountpoint) && mount(source, mountpoint, options).is_err() {
+        print_message(&format!("warning: the mount on {} keeps the old key", mountpoint.display()));
+    }
 }
 
 /// Runs a program, which prints its own errors.
