@@ -59,3 +59,17 @@ fn revoke_stops_waiting_after_the_longest_timeout_and_names_what_is_left() {
     (1..=3).for_each(|id| production.ensemble.process(id).signal(Signal::SIGCONT));
     assert_eq!(revoke.code(), 0);
 }
+
+#[test]
+fn revoke_does_not_wait_for_a_stopped_replica_that_had_none_of_the_sessions() {
+    let mut production = Production::start();
+    let (leader, follower) = (production.ensemble.leader(), production.ensemble.follower());
+    let on_leader = format!("--servers {} /up", production.secure_address(leader));
+    let _holder = register(production.host("web1"), &on_leader);
+    let script = "exec znode ensemble revoke prod web1";
+    let mut revoke = Background::in_shell(&production.host("admin").shell(), script);
+    revoke.wait_for(WAITING);
+    production.ensemble.kill(follower);
+    revoke.wait_for("no session of the key is left");
+    assert_eq!(revoke.code(), 0);
+}
