@@ -67,6 +67,8 @@ fn join_refuses_a_new_user_or_mountpoint_that_is_not_safe_and_warns_of_an_existi
     let safe = machines.sh("admin", &join("--user billing --mount /run/link/data --path /billing"));
     assert_eq!((safe.code, &*safe.stderr), (0, ""));
     machines.sh("web1", "mountpoint /mnt/data").ok();
+    machines.sh("admin", &join("--user billing --mount /run/link/data --path /billing -o ro")).ok();
+    machines.sh("web1", "touch /mnt/data/f").fails("Read-only file system");
 
     let existing = [MOUNT_AT_HOME, "--root / --user nobody"].map(join).join("; ");
     machines.sh("admin", &existing).ok();

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use nix::unistd::User;
 use tempfile::NamedTempFile;
+use znodefs_common::root_path;
 use znodefs_wire::role::Role;
 
 use super::administrator::{format_time, say};
@@ -257,10 +258,9 @@ impl JoinCommand {
         // Mounts without a server may have missed an earlier reload.
         let were_disconnected = !installation.disconnected_mounts().is_empty();
         // A running mount may have older options, or an older program.
-        let is_mounted = self
-            .mount
-            .as_ref()
-            .is_some_and(|mountpoint| machine::mountpoints().contains(mountpoint));
+        let resolved = self.mount.as_ref().and_then(|it| root_path::resolve(Path::new(it)).ok());
+        let is_mounted = resolved
+            .is_some_and(|own| machine::mountpoints().iter().any(|it| own.path == Path::new(it)));
         // The generator must see the settings. Any trouble with systemd also shows in the next steps.
         let _ = systemctl(&["daemon-reload"]);
         if outdates_mounts || were_disconnected || is_mounted {
