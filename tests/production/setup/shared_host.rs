@@ -41,6 +41,11 @@ fn a_mount_for_a_user_follows_only_the_links_of_root() {
     }
     machines.sh("web1", &format!("chown -h root /srv/billing/in; {mount}")).ok();
     machines.sh("web1", "mountpoint /run/target/data").ok();
+
+    let leave = "chown -h billing /srv/billing/in; rm -r /run/systemd
+        znode ensemble leave --user billing >/dev/null";
+    machines.sh("web1", leave).says_only(0, &["unmount /srv/billing/in/data yourself"]);
+    machines.sh("web1", "mountpoint /run/target/data && test ! -e /etc/znodefs/users/64191").ok();
 }
 
 #[test]

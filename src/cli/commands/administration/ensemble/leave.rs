@@ -4,6 +4,7 @@ use std::path::Path;
 
 use nix::unistd::{Uid, User, geteuid};
 use rustix::mount::{UnmountFlags, unmount};
+use znodefs_common::root_path;
 
 use super::administrator::say;
 use crate::cli::failure::{Failure, print_message};
@@ -20,7 +21,8 @@ const NEEDRESTART_HOOKS: &str = "/etc/needrestart/restart.d";
 ///
 /// Undoes 'znode ensemble join --user'. Run it as root before you delete the user, because the next
 /// user with the same ID would get the key. The mountpoints stay sealed, so that a forgotten program
-/// cannot write to the local disk there. The key itself stays valid until you revoke it.
+/// cannot write to the local disk there. The key itself stays valid until you revoke it, and so does a
+/// mount that was started by hand or from /etc/fstab.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -95,5 +97,13 @@ fn remove(mount: &MountSettings, has_units: bool) -> Result<(), Failure> {
         let _ = std::fs::remove_file(Path::new(NEEDRESTART_HOOKS).join(name));
     }
     files::remove(&mount.file)?;
+    // Root unmounts nothing to which a user's link leads.
+    if !has_units && let Err(error) = root_path::resolve(&mount.mountpoint) {
+        print_message(&format!(
+            "warning: unmount {} yourself: {error}",
+            mount.mountpoint.display()
+        ));
+        return Ok(());
+    }
     say(printable(&format!("removed the mount on {}", mount.mountpoint.display())))
 }
