@@ -14,7 +14,7 @@ use znodefs_common::history::{
 use znodefs_wire::{SessionId, Zxid};
 
 use super::connector::{self, Connector};
-use super::failure::Failure;
+use super::failure::{Failure, key_note};
 use answer::{Answer, Interruption};
 use replicas::Replicas;
 
@@ -105,6 +105,11 @@ impl Misses {
             End::Edge(edge) => self.edges.push(edge),
             End::Failed(reason) => self.reason = Some(reason),
             End::Refused(refusal @ Refusal::Overloaded) => self.reason = Some(refusal.to_string()),
+            End::Refused(
+                refusal @ (Refusal::SuperusersOnly | Refusal::Hidden | Refusal::BeforeKey),
+            ) => {
+                return Err(Failure::failed(format!("{path}: {refusal}{}", key_note())));
+            }
             End::Refused(refusal) => return Err(Failure::failed(format!("{path}: {refusal}"))),
         }
         Ok(false)

@@ -155,9 +155,14 @@ fn join_and_each_error_name_an_old_key_in_the_users_home() {
             .sh("web1", &as_user("billing", script))
             .fails(&format!("the key comes from {FILE}"))
     };
-    for command in
-        ["create /billing/f", "lock /billing/l true", "ensemble clients", "access /a --read a"]
-    {
+    for command in [
+        "create /billing/f",
+        "lock /billing/l true",
+        "ensemble clients",
+        "ensemble mounts",
+        "access /a --read a",
+        "get /billing --at 1s",
+    ] {
         names_file(&format!("znode {command}"));
     }
     machines.sh("admin", "znode ensemble revoke prod old").ok();

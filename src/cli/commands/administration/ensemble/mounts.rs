@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::administrator::say;
 use crate::cli::connector::Given;
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, key_note};
 use crate::cli::output::{format_json, print_table};
 use crate::cli::setup::directory::{Directory, clients_beside};
 use crate::cli::tree::mounts::{self, Row};
@@ -46,7 +46,9 @@ impl MountsCommand {
         let rows = connector
             .with_session(async |client| {
                 let listed = mounts::list(client, expected).await;
-                listed.map_err(|error| Failure::failed(format!("cannot list the mounts: {error}")))
+                listed.map_err(|error| {
+                    Failure::failed(format!("cannot list the mounts: {error}{}", key_note()))
+                })
             })
             .await?;
         let missing = rows.iter().filter(|row| row.session.is_none()).count();
