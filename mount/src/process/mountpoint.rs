@@ -101,7 +101,7 @@ pub(crate) fn trusted_path(
     path: &Path,
     options: &Options,
 ) -> Result<Option<PathBuf>, MountpointError> {
-    if options.mount.allow_user.is_none() || !geteuid().is_root() {
+    if options.mount.allow_user.is_none() || !geteuid().is_root() || path.as_os_str().is_empty() {
         return Ok(None);
     }
     match root_path::resolve(path) {
