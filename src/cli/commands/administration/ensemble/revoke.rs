@@ -49,7 +49,7 @@ pub struct RevokeCommand {
     /// the members in DIR. Use this after either was restored from an older backup
     #[arg(long, conflicts_with = "host")]
     again: bool,
-    /// Keep the host's newest key, and revoke the others. Fails if a session still uses one
+    /// Keep the host's newest key in DIR, and revoke the older ones. Fails if a session still uses one
     #[arg(long, requires = "host", conflicts_with = "again")]
     older: bool,
     /// Revoke the older keys although sessions may still use them
