@@ -389,8 +389,9 @@ impl Committer {
         }
 
         // `exec 9> lock` buffers only a truncation. Dropping it loses no data once the lock
-        // or the file is gone.
-        let is_void = !changes.has_data() && failure.errno() == Errno::ESTALE;
+        // or the file is gone. Without a lock, an empty value can be the result of a job.
+        let is_result = late::is_overtaken(&failure) && !file.is_for_lock.load(Ordering::Relaxed);
+        let is_void = !changes.has_data() && failure.errno() == Errno::ESTALE && !is_result;
         if !keeps && stage != CommitKind::CloseSignal {
             if is_void {
                 self.mark_incomplete(file);

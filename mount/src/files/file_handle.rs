@@ -40,6 +40,9 @@ pub(crate) struct FileHandle {
     pub(super) owner: Option<SessionId>,
     pub(super) lock: Mutex<Option<LockMark>, order::FileLock>,
     pub(crate) lock_terms: Mutex<Option<LockTerms>>,
+    /// Whether a lock was ever requested through this handle, with or without success.
+    #[serde(skip)]
+    pub(crate) is_for_lock: AtomicBool,
     pub(super) fences: Mutex<Fences, order::FileFences>,
     pub(super) times: Mutex<Option<PendingTimes>>,
     /// Whether a write was refused because of a limit.
@@ -67,6 +70,7 @@ impl FileHandle {
             owner,
             lock: Mutex::default(),
             lock_terms: Mutex::default(),
+            is_for_lock: AtomicBool::new(false),
             fences: Mutex::default(),
             is_limit_logged: AtomicBool::new(false),
             growth: FileGrowth::default(),

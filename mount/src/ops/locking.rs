@@ -47,6 +47,7 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
     let LockRequest { key, process, .. } = request;
     let path = fs.cache.inode(key.inode)?.path;
     let file = fs.files.get(request.handle).ok_or(Errno::EBADF)?;
+    file.is_for_lock.store(true, std::sync::atomic::Ordering::Relaxed);
     let is_lost = |fence: &Fence| fence.is_raised(fs.tree.live_session());
 
     let converted = fence_of(fs, key);

@@ -112,7 +112,12 @@ impl Committer {
     }
 }
 
+const OVERTAKEN: &str = "another client has written the file while this mount waited for a server";
+
 pub(super) fn overtaken(target: &Target) -> Failure {
-    let reason = "another client has written the file while this mount waited for a server";
-    Failure::explained(Errno::ESTALE, &target.path, reason)
+    Failure::explained(Errno::ESTALE, &target.path, OVERTAKEN)
+}
+
+pub(super) fn is_overtaken(failure: &Failure) -> bool {
+    matches!(failure, Failure::Explained { reason, .. } if reason == OVERTAKEN)
 }

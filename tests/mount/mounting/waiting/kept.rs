@@ -307,6 +307,25 @@ fn a_late_whole_value_is_dropped_after_any_write_of_another_host() {
 }
 
 #[test]
+fn a_dropped_empty_value_is_listed_unless_the_file_is_empty_anyway_or_a_lock() {
+    let host = Host::new(LASTING, "echo old | tee w/{list,empty,lock}");
+    let go = host.scratch.join("go");
+    let wait = format!("cd /; (echo ready; until [ -e {} ]; do sleep 0.1; done) >&2", go.display());
+    let job = |open| format!("(exec {open}; exec sh -c '{wait}'); echo ended");
+    let scripts = [">w/list", ">w/empty", "9>w/lock; flock 9"].map(|open| start(&host, &job(open)));
+    host.cut();
+    host.go_on();
+    for script in &scripts {
+        script.wait_for("ended");
+    }
+    host.server.mount(&[]).sh("touch w/list; : > w/empty; echo pid >> w/lock").ok();
+    host.link.mend();
+    assert_eq!(at_last(&host, "cat w/list w/empty"), "old\n");
+    let problems = host.mount.sh("grep 'was lost' @status/problems").ok();
+    assert!(problems.contains("/w/list") && problems.lines().count() == 1, "{problems}");
+}
+
+#[test]
 fn a_late_write_in_place_outlasts_a_touch_unless_it_replaces_the_value_or_depends_on_a_read() {
     let host = Host::new(LASTING, "echo db1 | tee w/all; echo 0123456789 | tee w/{part,read}");
     let scripts = ["gen db2 1<>all", "gen db2 1<>part", "exec 1<>read; read -n 1 <&1; gen db2"]
