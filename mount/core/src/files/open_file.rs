@@ -228,7 +228,8 @@ pub struct OpenFile {
     pub(crate) promised_at: Option<Duration>,
     /// What the mount knew when a close of this file entered the queue of a `hard` mount.
     pub(crate) closed_at: ClosedAt,
-    #[serde(default, skip_serializing_if = "crate::state::is_for_last_release")]
+    #[serde(default = "LateAttempt::unknown")]
+    #[serde(skip_serializing_if = "crate::state::is_for_last_release")]
     late_attempt: LateAttempt,
     pub(crate) stream: Stream,
     pub(crate) early_read: EarlyRead,

@@ -28,6 +28,13 @@ pub(super) enum LateAttempt {
     RepeatsOtherHost,
 }
 
+impl LateAttempt {
+    /// A mount of 0.13 does not hand over whether it has made an attempt.
+    pub(super) fn unknown() -> LateAttempt {
+        LateAttempt::InDoubt
+    }
+}
+
 /// A commit that a handle of this mount has made.
 pub struct Committed<'a> {
     pub commit: &'a Commit,
