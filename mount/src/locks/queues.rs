@@ -191,7 +191,7 @@ impl Queues {
             Some(terms) => terms,
             None => LockTerms { who: self.describe(process).await, limit: 1 },
         };
-        let claimant = Claimant { queues: self, waiter, process, terms, present_path };
+        let claimant = Claimant { queues: self, waiter, terms, present_path };
         let Grant { first, present } = claimant.acquire(znode_path, shared_before).await?;
 
         let replaced = self.table().granted(key, process, range, mode, first.clone());

@@ -147,14 +147,13 @@ fn jobs_that_replace_their_locked_file_lose_no_update(server: &mut dyn Server) {
 
 fn a_waiter_does_not_wait_for_its_own_lock_on_the_replaced_file(server: &mut dyn Server) {
     let [here, there] = [mount(server), mount(server)];
-    for mode in ["x", "s"] {
-        let holder = hold(&there, &format!("exec 9> {mode}; flock 9"));
-        let script = format!(
-            "sync -d .; exec 8> {mode}.1 9< {mode}; flock -{mode} 8; flock -{mode} 9; echo got"
-        );
+    for (outer, inner) in [("x", "x"), ("s", "s"), ("s", "x"), ("x", "s")] {
+        let file = format!("{outer}{inner}");
+        let holder = hold(&there, &format!("exec 9> {file}; flock 9"));
+        let script = format!("sync -d .; flock -{outer} {file}.1 flock -{inner} {file} echo got");
         let waiter = Background::in_shell(&here.shell(), &script);
-        wait_for_contenders(server, &format!("/{mode}"), 2);
-        here.sh(&format!("mv {mode} {mode}.1")).ok();
+        wait_for_contenders(server, &format!("/{file}"), 2);
+        here.sh(&format!("mv {file} {file}.1")).ok();
         drop(holder);
         waiter.wait_for("got");
     }

@@ -65,8 +65,9 @@ pub enum LocalUse {
     None,
     /// The waiter can share this contender, as a holder would after the rename.
     Shares(LockTicket),
-    /// The waiter's process holds the name, and would wait for itself.
-    OwnProcess,
+    /// A lock on the replaced file holds the name, and cannot be shared. Its holder may be the waiter's
+    /// own script, as in `flock -s g flock f job`, so the waiter does without the name, as a holder would.
+    Held,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -181,21 +182,15 @@ impl LockTable {
     }
 
     /// Returns how the locks on files other than `inode` use a queue. `own` is the contender that a
-    /// waiter of this process has for its first name.
-    pub fn use_of_name(
-        &self,
-        inode: InodeNo,
-        queue: &str,
-        own: &LockTicket,
-        process: RawPid,
-    ) -> LocalUse {
+    /// waiter has for its first name.
+    pub fn use_of_name(&self, inode: InodeNo, queue: &str, own: &LockTicket) -> LocalUse {
         let has_name = |owner: &Owner| owner.contenders().any(|held| is_in(held, queue));
         if self.of_file(inode).any(|(_, owner)| has_name(owner)) {
             LocalUse::None
         } else if let Some((contender, _)) = self.of_other_file(inode, queue, own) {
             LocalUse::Shares(contender)
-        } else if self.owners.values().any(|owner| owner.process == process && has_name(owner)) {
-            LocalUse::OwnProcess
+        } else if self.owners.values().any(has_name) {
+            LocalUse::Held
         } else {
             LocalUse::None
         }

@@ -27,7 +27,6 @@ pub(super) struct Grant {
 pub(super) struct Claimant<'a, F> {
     pub queues: &'a Queues,
     pub waiter: Waiter,
-    pub process: RawPid,
     pub terms: LockTerms,
     /// Returns the path of the file, unless it was removed.
     pub present_path: F,
@@ -86,7 +85,7 @@ impl<F: Fn() -> Option<Arc<str>>> Claimant<'_, F> {
 
     /// Tries the name that the request still lacks. `held` holds the queue `awaited`.
     async fn complete(&self, first: &str, awaited: &str, held: LockTicket) -> Step {
-        let Claimant { queues, process, .. } = *self;
+        let queues = self.queues;
         let LockRequest { key, mode, .. } = self.waiter.request;
         let chroot = queues.tree.service().chroot();
         let present = (self.present_path)().map(|path| lock_path(chroot, &path));
@@ -105,10 +104,10 @@ impl<F: Fn() -> Option<Arc<str>>> Claimant<'_, F> {
         let Some(present) = present.filter(|_| !queues.table().holds(key)) else {
             return Step::Granted(Grant { first: held, present: None });
         };
-        let local = queues.table().use_of_name(key.inode, &present, &held, process);
+        let local = queues.table().use_of_name(key.inode, &present, &held);
         let second = match local {
             LocalUse::Shares(contender) => Some(contender),
-            LocalUse::OwnProcess => None,
+            LocalUse::Held => None,
             LocalUse::None => match Box::pin(queues.try_lock(&self.queue(&present), mode)).await {
                 Ok(Some(contender)) => Some(contender),
                 Ok(None) => return Step::WaitIn(present),
