@@ -14,6 +14,8 @@ use super::*;
 /// The longest pause of a waiter that keeps colliding is 2 to this power times its last try.
 const BACKOFF_EXPONENT_MAX: u32 = 8;
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Others can keep both names busy for ever, so the log explains the wait after this many tries.
+const COLLISIONS_WARNED: u32 = 4;
 
 /// The contenders of a granted request.
 pub(super) struct Grant {
@@ -70,6 +72,12 @@ impl<F: Fn() -> Option<Arc<str>>> Claimant<'_, F> {
             let tries = random as u32 % (1 << collisions.min(BACKOFF_EXPONENT_MAX));
             let pause = (tree.now().saturating_sub(began) * tries).min(PAUSE_MAX);
             collisions += 1;
+            if collisions == COLLISIONS_WARNED {
+                tracing::warn!(
+                    path = %znode_path,
+                    "the file was renamed, and its lock waits until both names are free at once"
+                );
+            }
             tokio::select! {
                 biased;
                 () = interrupted(waiter.request.waiting) => return Err(Errno::EINTR.into()),
