@@ -29,6 +29,7 @@ fn a_file_without_a_suffix_is_refused_until_the_expired_name_is_removed() {
     let mut here = with_znode(here);
     // A write with the suffix makes no heartbeat, and nothing makes one of a lock.
     let create = "touch ban@ttl=2s; touch ban@ttl=2s; date >> ban@ttl=2s; date > t; cp t ban@ttl=2s
+        date | tee /dev/stderr 2>> ban@ttl=2s
         python3 -c 'import os, sys; os.utime(sys.argv[1])' ban@ttl=2s
         (set -C; date > lock@ttl=2s); touch lock; mkdir held@ttl=2s; touch held";
     here.sh(&format!("{GONE}; set -e; {create}; gone ban; gone lock; gone held")).ok();

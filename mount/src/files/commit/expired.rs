@@ -40,7 +40,10 @@ impl Committer {
 
     /// Records that a handle has committed a file, which renews its TTL if it has one.
     pub(super) fn note_renewal(&self, file: &FileHandle, inode: &Inode) {
-        if !file.was_opened_under_other_name() {
+        // `job > f@ttl=…` opens the file again, without any name, if it writes to /dev/stdout.
+        let others = self.files.of(inode.number);
+        if !others.iter().map(|it| &**it).chain([file]).any(FileHandle::was_opened_under_other_name)
+        {
             self.cache.lock().expiring().written_plainly(&inode.path);
         }
     }
