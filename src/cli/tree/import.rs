@@ -14,7 +14,7 @@ use znodefs_wire::{Acl, path};
 
 use super::text::{self, SuspectedTypo, lines::LineError};
 use super::{is_reserved, privacy};
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, print_message};
 
 /// Estimates of the bytes that a znode and an entry of its ACL take, without their text.
 const ZNODE_MEMORY: usize = 500;
@@ -91,7 +91,13 @@ impl Import {
     /// Makes those znodes and the missing ancestors as private as their directories.
     pub async fn complete_acls(&mut self, client: &Client) -> Result<(), Failure> {
         let completed = privacy::complete_acls(client, &mut self.archive).await;
-        completed.map_err(|error| Failure::operation(&self.archive.top, error, |_| None))
+        let top = &self.archive.top;
+        if completed.map_err(|error| Failure::operation(top, error, |_| None))? {
+            print_message(&format!(
+                "{top} stays private (to open it, add 'acl world:anyone:cdrwa' after 'znode .')"
+            ));
+        }
+        Ok(())
     }
 
     /// Finds the changes that make the tree equal to the text. With `prune`, they delete what the

@@ -10,7 +10,7 @@ use znodefs_file_view::metadata;
 use znodefs_file_view::permission::is_masked;
 use znodefs_wire::response::ClientInfo;
 use znodefs_wire::role::{self, rule};
-use znodefs_wire::{Acl, ErrorCode, Permissions, path};
+use znodefs_wire::{Acl, ErrorCode, Permissions, Stat, path};
 
 use super::{ancestry, pipeline};
 
@@ -22,20 +22,30 @@ pub async fn default_acl(client: &Client, path: &str) -> Result<Vec<Acl>, Error>
     if has_role(client.tls()) {
         return Ok(Acl::open());
     }
+    Ok(inherited(client, &acl_above(client, path).await?).await)
+}
+
+/// Returns the ACL of the nearest existing ancestor of `path`, which is empty if it is unreadable.
+pub async fn acl_above(client: &Client, path: &str) -> Result<Vec<Acl>, Error> {
     let parent = path::parent(&format!("{path}0")).unwrap_or("/").to_owned();
     // Another server may just have made the directory private.
     drop(client.sync(&parent));
     for ancestor in ancestry(&parent) {
-        match client.get_acl(ancestor).await {
-            Ok((acl, _)) => return Ok(inherited(client, &acl).await),
-            Err(error) if error.code() == Some(ErrorCode::NoAuth) => {
-                return Ok(inherited(client, &[]).await);
-            }
-            Err(error) if error.code() == Some(ErrorCode::NoNode) => {}
-            Err(error) => return Err(error),
+        if let Some(acl) = found(client.get_acl(ancestor).await)? {
+            return Ok(acl);
         }
     }
     Ok(Acl::open())
+}
+
+/// Returns the ACL in a reply: `None` for a missing znode, and an empty one if it is unreadable.
+fn found(reply: Result<(Vec<Acl>, Stat), Error>) -> Result<Option<Vec<Acl>>, Error> {
+    match reply {
+        Ok((acl, _)) => Ok(Some(acl)),
+        Err(error) if error.code() == Some(ErrorCode::NoAuth) => Ok(Some(Vec::new())),
+        Err(error) if error.code() == Some(ErrorCode::NoNode) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns whether a text leaves the ACL of an entry to the importer.
@@ -45,15 +55,26 @@ pub fn lacks_acl(entry: &Entry<'_>) -> bool {
 
 /// Gives each entry without an ACL, and each ancestor, the ACL that [`default_acl`] would return
 /// once its directory is imported. In a private directory, such an entry keeps the ACL that it has.
-pub async fn complete_acls(client: &Client, archive: &mut Archive<'_>) -> Result<(), Error> {
-    if has_role(client.tls()) {
-        for entry in archive.entries.values_mut().filter(|entry| entry.acl.is_empty()) {
-            entry.acl = Acl::open();
-        }
-        return Ok(());
-    }
+/// So does a private top, and the result tells whether the text would have opened it otherwise.
+pub async fn complete_acls(client: &Client, archive: &mut Archive<'_>) -> Result<bool, Error> {
     let Archive { top, entries, ancestors, .. } = archive;
-    let above = default_acl(client, top).await?;
+    let has_role = has_role(client.tls());
+    let is_private = |acl: &[Acl]| !(is_public(acl) || has_role && rule::is_ruled(acl));
+    let inherited = async |acl: &[Acl]| {
+        if is_private(acl) { inherited(client, acl).await } else { Acl::open() }
+    };
+    let (above, present) =
+        tokio::join!(acl_above(client, top), async { client.get_acl(top).await });
+    let (above, present) = (above?, found(present)?);
+    let mut keeps_top = false;
+    if let Some(entry) = entries.get_mut(top).filter(|it| it.resets_acl && it.acl.is_empty()) {
+        keeps_top = present.as_deref().is_some_and(is_private);
+        entry.resets_acl = !keeps_top;
+    }
+    // A service cannot read what is above its rule, and nothing below a rule is private.
+    let is_ruled = has_role && present.as_deref().is_some_and(rule::is_ruled);
+    let above = if is_ruled { Acl::open() } else { inherited(&above).await };
+
     let lacking = entries.iter().filter(|(path, entry)| lacks_acl(entry) && *path != top);
     let directories: BTreeSet<&str> = lacking.filter_map(|(path, _)| path::parent(path)).collect();
 
@@ -64,17 +85,7 @@ pub async fn complete_acls(client: &Client, archive: &mut Archive<'_>) -> Result
     pipeline(
         others,
         |directory| client.get_acl(directory),
-        |directory, reply| {
-            match reply {
-                Ok((acl, _)) => drop(acls.insert(directory, acl)),
-                Err(error) if error.code() == Some(ErrorCode::NoAuth) => {
-                    acls.insert(directory, Vec::new());
-                }
-                Err(error) if error.code() == Some(ErrorCode::NoNode) => {}
-                Err(error) => return Err(error),
-            }
-            Ok(())
-        },
+        |directory, reply| found(reply).map(|acl| acls.extend(acl.map(|acl| (directory, acl)))),
     )
     .await?;
 
@@ -92,7 +103,7 @@ pub async fn complete_acls(client: &Client, archive: &mut Archive<'_>) -> Result
             Some(mut acl) => {
                 acl.retain(|entry| !metadata::is_entry(entry));
                 if !known.contains_key(&acl) {
-                    known.insert(acl.clone(), inherited(client, &acl).await);
+                    known.insert(acl.clone(), inherited(&acl).await);
                 }
                 known[&acl].clone()
             }
@@ -103,10 +114,13 @@ pub async fn complete_acls(client: &Client, archive: &mut Archive<'_>) -> Result
     let ancestors = ancestors.iter_mut().map(|(path, entry)| (&*path, entry));
     for (path, entry) in ancestors.chain(entries.iter_mut().filter(|(_, it)| lacks_acl(it))) {
         let link_mark = entry.acl.iter().filter(|acl| metadata::is_entry(acl)).cloned();
-        entry.acl = default_of(&defaults, path).into_iter().chain(link_mark).collect();
-        entry.resets_acl &= is_public(&entry.acl);
+        let default = default_of(&defaults, path);
+        entry.resets_acl &= is_public(&default);
+        // Servers with roles make a new znode private themselves.
+        let default = if has_role { Acl::open() } else { default };
+        entry.acl = default.into_iter().chain(link_mark).collect();
     }
-    Ok(())
+    Ok(keeps_top)
 }
 
 /// Returns whether an ACL lets everyone read.

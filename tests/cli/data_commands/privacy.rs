@@ -30,9 +30,10 @@ fn an_imported_znode_without_an_acl_is_as_private_as_its_directory(service: &Ser
         printf '%s\n' 'znodefs export 1' 'znode .' 'znode f' 'znode old' 'acl auth::cdrwa' 'znode old/f' 'znode old/d' \
             'znode old/d/f' 'znode new' 'acl auth::cdrwa' 'znode new/f' 'znode old/public' \
             'acl world:anyone:cdrwa' 'znode old/public/f' end | znode import /top
-        znode export /top | znode import /copy";
+        znode export /top | znode import /copy
+        printf '%s\n' 'znodefs export 1' 'znode .' 'znode f' 'znode pw' end | znode import /top/old";
     service.sh(&format!("{ann}; {script}")).ok();
-    for path in ["old/f", "old/d", "old/d/f", "new/f"] {
+    for path in ["old", "old/pw", "old/f", "old/d", "old/d/f", "new/f"] {
         service.sh(&format!("znode get /top/{path}")).fails("not permitted");
         service.sh(&format!("{ann}; znode get /top/{path}")).ok();
     }

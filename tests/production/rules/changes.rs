@@ -87,6 +87,18 @@ fn a_saved_secret_does_not_return_to_a_wider_rule() {
 }
 
 #[test]
+fn a_text_without_acls_does_not_open_the_private_directory_that_it_is_imported_into() {
+    let production = with_secret();
+    let script = r"set -e; znode create --acl auth::cdrwa /own; znode create /own/old
+        printf '%s\n' 'znodefs export 1' 'znode .' 'znode old' 'znode new' end | znode import /own";
+    let imported = production.host("admin").sh(script);
+    assert!(imported.code == 0 && imported.stderr.contains("/own stays private"), "{imported:?}");
+    for path in ["/own", "/own/old", "/own/new"] {
+        production.host("reader").sh(&format!("znode get --sync {path}")).fails("not permitted");
+    }
+}
+
+#[test]
 fn a_restore_refuses_a_directory_that_was_created_again_without_its_rule() {
     let production = with_secret();
     let [admin, ci] = ["admin", "ci"].map(|host| production.host(host));
