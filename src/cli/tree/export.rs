@@ -11,13 +11,13 @@ use znodefs_wire::{Acl, Stat, path};
 
 use super::acl::is_masked;
 use super::if_exists;
-use super::privacy::is_public;
+use super::privacy::{acl_above, is_public};
 use super::read::{TreeReader, Znode};
 use super::text;
 use crate::cli::failure::Failure;
 
-pub enum Source<'a> {
-    Present(&'a Client),
+pub enum Source {
+    Present,
     /// Parents first, and without ephemeral descendants.
     Past(Vec<PastZnode>),
 }
@@ -33,13 +33,20 @@ pub struct Omissions {
 /// Passes the lines of the subtree `top` to `write`, one znode at a time. After a failure the last
 /// line is missing, so the text cannot be imported.
 pub async fn export(
-    source: Source<'_>,
+    client: &Client,
+    source: Source,
     top: &str,
     has_acls: bool,
     mut write: impl FnMut(&[String]) -> Result<(), Failure>,
 ) -> Result<Omissions, Failure> {
     let mut links = 0;
     let mut private = HashSet::<String>::new();
+    if has_acls && let Some(parent) = path::parent(top) {
+        let above = acl_above(client, top).await;
+        if !is_public(&above.map_err(|error| Failure::operation(top, error, |_| None))?) {
+            private.insert(parent.into());
+        }
+    }
     let visit = |znode: Znode, counter| {
         if has_acls && is_masked(&znode.acl) {
             return Err(Failure::failed(format!(
@@ -67,7 +74,7 @@ pub async fn export(
         write(&lines)
     };
     let ephemerals = match source {
-        Source::Present(client) => read_lasting(client, top, visit).await?,
+        Source::Present => read_lasting(client, top, visit).await?,
         Source::Past(znodes) => visit_past(znodes, visit)?,
     };
     write(&[text::END.into()])?;

@@ -209,7 +209,7 @@ pub async fn export(client: &Client, path: &str, has_acls: bool) -> Result<Strin
             Ok(())
         }
     };
-    tree::export::export(tree::export::Source::Present(client), path, has_acls, write).await?;
+    tree::export::export(client, tree::export::Source::Present, path, has_acls, write).await?;
     Ok(text)
 }
 

@@ -31,6 +31,8 @@ fn an_imported_znode_without_an_acl_is_as_private_as_its_directory(service: &Ser
             'znode old/d/f' 'znode new' 'acl auth::cdrwa' 'znode new/f' 'znode old/public' \
             'acl world:anyone:cdrwa' 'znode old/public/f' end | znode import /top
         znode export /top | znode import /copy
+        text=$(znode export /top/old/public); znode rm -r /top/old/public
+        znode import /top/old/public <<< $text
         printf '%s\n' 'znodefs export 1' 'znode .' 'znode f' 'znode pw' end | znode import /top/old";
     service.sh(&format!("{ann}; {script}")).ok();
     for path in ["old", "old/pw", "old/f", "old/d", "old/d/f", "new/f"] {

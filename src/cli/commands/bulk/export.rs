@@ -50,18 +50,15 @@ impl ExportCommand {
             }
             Ok(lines.iter().try_for_each(|line| writeln!(out, "{line}"))?)
         };
-        let export =
-            async |source: Source<'_>| export(source, &self.path, !self.no_acl, write).await;
-        let Omissions { ephemerals, links } = match self.at {
-            Some(at) => {
-                let past =
-                    History::new(connector).existing(&self.path, at, Extent::Subtree).await?;
-                export(Source::Past(past)).await?
-            }
-            None => {
-                connector.with_session(async |client| export(Source::Present(client)).await).await?
-            }
+        let source = match self.at {
+            Some(at) => Source::Past(
+                History::new(connector).existing(&self.path, at, Extent::Subtree).await?,
+            ),
+            None => Source::Present,
         };
+        let export =
+            async |client: &_| export(client, source, &self.path, !self.no_acl, write).await;
+        let Omissions { ephemerals, links } = connector.with_session(export).await?;
         drop(progress);
         out.flush()?;
         if ephemerals > 0 {
