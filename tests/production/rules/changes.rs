@@ -149,6 +149,10 @@ fn a_rule_for_one_file_needs_force_if_its_directory_has_more_readers() {
     admin.sh(command).says_only(1, &["directory", "--force", "nothing was changed"]);
     assert!(admin.sh(&format!("{command} --dry-run")).stderr.contains("--force"));
     assert!(admin.sh("znode access /d/key").ok().contains("no rule"));
+    let private =
+        "znode create --acl auth::cdrwa /d/own s3cret; znode access /d/own --write writers";
+    let refusal = admin.sh(private).fails("new access to private znodes");
+    assert!(refusal.contains("editor's copy"), "{refusal}");
     for arguments in [
         "/d/key --write writers --force",
         "/d/key --read db",

@@ -117,19 +117,26 @@ impl AccessCommand {
         check_administrator(client).await?;
         let nearest = check_place(client, top).await?;
         let exists = nearest.path == top;
+        let mut objection = None;
         if let RuleChange::Set(rule) = goal {
-            self.check_top(client, &nearest, rule, shown).await?;
+            objection = self.check_top(client, &nearest, rule, shown).await?;
             check_members(connector).await?;
             warn_of_closed_ancestors(client, rule).await;
             warn_of_empty_groups(connector, rule);
         }
         let changes = if exists { goal.changes(client).await.map_err(failure)? } else { vec![] };
         if self.dry_run {
+            if let Some(objection) = &objection {
+                print_message(objection);
+            }
             announce(&changes);
             let is_created = !exists && !self.remove;
             return self.print_changes(connector, is_created.then_some(shown), &changes);
         }
-        self.check_force(connector, &changes, "nothing was changed")?;
+        // --force overrides both, so the user must see both.
+        let objection = objection.map(|it| Failure::failed(format!("{it}; nothing was changed")));
+        let opening = self.check_force(connector, &changes, "nothing was changed").err();
+        Failure::last_of(objection.into_iter().chain(opening))?;
         announce(&changes);
         let count = match goal {
             RuleChange::Remove(_) if changes.is_empty() => {
@@ -154,15 +161,15 @@ impl AccessCommand {
         say(format!("{shown}: {outcome}; znodes changed: {count}"))
     }
 
-    /// Fails if a new rule would not protect what the user probably means. `nearest` is its top, or
-    /// the nearest ancestor of that.
+    /// Checks that a new rule would protect what the user probably means, and returns an objection that
+    /// `--force` would override. `nearest` is the rule's top, or the nearest ancestor of that.
     async fn check_top(
         &self,
         client: &Client,
         nearest: &Found,
         rule: &Rule,
         shown: &str,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<String>, Failure> {
         if rule.top[nearest.path.len()..].contains('*') {
             return Err(Failure::failed(format!(
                 "cannot create '{shown}': a rule has no wildcards, and covers the whole subtree of \
@@ -173,22 +180,16 @@ impl AccessCommand {
         let is_new = nearest.path == rule.top && !rule::is_top(&nearest.acl, &rule.top);
         let Some(parent) = path::parent(&rule.top).filter(|_| is_file && is_new && !self.force)
         else {
-            return Ok(());
+            return Ok(None);
         };
         let mut directory = rules::nearest(client, parent).await.map_err(failure)?.acl;
         directory.retain(|entry| *entry != Role::Admin.acl(entry.permissions));
-        if rule::covers(&rule.acl(), &directory, Permissions::READ) {
-            return Ok(());
-        }
-        let objection = format!(
-            "{shown} is a file, and more hosts could read an editor's copy of it in its directory \
-             (keep it in a directory that has the rule, or add --force)"
-        );
-        if self.dry_run {
-            print_message(&objection);
-            return Ok(());
-        }
-        Err(Failure::failed(format!("{objection}; nothing was changed")))
+        Ok((!rule::covers(&rule.acl(), &directory, Permissions::READ)).then(|| {
+            format!(
+                "{shown} is a file, and more hosts could read an editor's copy of it in its directory \
+                 (keep it in a directory that has the rule, or add --force)"
+            )
+        }))
     }
 
     /// Writes the ACLs, then scans again for znodes that were created meanwhile, until none is
