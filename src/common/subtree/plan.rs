@@ -271,7 +271,12 @@ impl<'a> Plan<'a> {
     /// Fails if there is an [objection](Plan::objection).
     pub fn check_access(&self) -> Result<(), WriteError> {
         let Some(objection) = self.objection() else { return Ok(()) };
-        let reason = format!("{objection} (first set a rule with 'znode access', or add --force)");
+        let remedy = if self.review.warning().as_ref() == Some(&objection) {
+            "add --force if they may read the saved values"
+        } else {
+            "first set a rule with 'znode access', or add --force"
+        };
+        let reason = format!("{objection} ({remedy})");
         Err(WriteError::Refused { path: String::new(), reason })
     }
 

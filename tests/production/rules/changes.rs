@@ -78,7 +78,9 @@ fn a_saved_secret_does_not_return_to_a_wider_rule() {
         ("znoded restore backup --path /app/secrets", "/app/secrets/password"),
         ("znode import /app/secrets own", "/app/secrets/key"),
     ] {
-        admin.sh(command).ends_saying(1, &["more readers", "--force", "nothing was changed"]);
+        admin
+            .sh(command)
+            .ends_saying(1, &["more readers", "--force if they may read", "nothing was changed"]);
         admin.sh(&format!("znode get --sync {file}")).fails("no such znode");
         admin.sh(&format!("{command} --force")).ok();
         assert_eq!(production.host("app1").sh(&format!("znode get --sync {file}")).ok(), "s3cret");
