@@ -292,6 +292,9 @@ impl Run {
             };
             if at_ms < time_ms && is_of_key {
                 return Ok(End::Refused(Refusal::BeforeKey));
+            } else if at_ms < time_ms && time_ms > self.shared.history_since_ms {
+                let reason = "only superusers see further back than history.retainHours";
+                return Ok(End::Failed(reason.into()));
             } else if at_ms < time_ms {
                 return Ok(End::Edge(Edge { begins: Point { zxid, time_ms }, earlier: None }));
             }

@@ -69,7 +69,7 @@ fn only_superusers_and_the_owner_see_further_back_than_the_retention() {
             if sees_all {
                 assert_eq!(get(long_ago).ok(), "hunter2");
             } else {
-                get(long_ago).says_only(1, &["before the history"]);
+                get(long_ago).says_only(1, &["history.retainHours"]);
             }
         }
     }

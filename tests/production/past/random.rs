@@ -215,7 +215,7 @@ impl Model {
                 let reasons: &[_] = if fact.zxid > client.floor {
                     &["hidden", "every client could write"]
                 } else {
-                    &["hidden", "before this key", "before the history"]
+                    &["hidden", "before this key", "history.retainHours"]
                 };
                 let is_refused = reasons.iter().any(|reason| ran.stderr.contains(reason));
                 assert!(ran.code == 1 && is_refused, "{client:?} {fact:?} {ran:?}");
