@@ -22,13 +22,14 @@ pub fn whole(text: impl Display) -> impl Display {
 /// Returns a rejected argument without the parts in which users put a password: what precedes the
 /// `@` of `user:password@host`, and what follows the scheme of a credential or of an ACL entry.
 pub fn without_password(text: &str) -> String {
-    if text.starts_with(['/', '.']) {
+    if text.trim_start_matches('.').starts_with('/') {
         return text.into();
     }
     let mut start = 0;
-    for entry in text.split(',') {
+    for entry in text.split([',', '=', ' ', '\t', '\n']) {
         if let Some((scheme, _)) = entry.split_once(':')
-            && (["digest", "sasl"].contains(&scheme) || scheme.starts_with("digest-SHA"))
+            && (["digest", "sasl"].contains(&scheme)
+                || scheme.to_lowercase().starts_with("digest-sha"))
         {
             return format!("{}:***", &text[..start + scheme.len()]);
         }
@@ -142,6 +143,9 @@ mod tests {
             ("digest-SHA-256:bob:secret", "digest-SHA-256:***"),
             ("bob:secret@zk-sasl:2181", "***@zk-sasl:2181"),
             ("world:anyone:r,digest:bob:secret:r", "world:anyone:r,digest:***"),
+            ("world:anyone:r, digest:bob:secret", "world:anyone:r, digest:***"),
+            ("auth=digest-sha256:bob:secret", "auth=digest-sha256:***"),
+            (".bob:secret@a:x", "***@a:x"),
             ("sasl:secret", "sasl:***"),
             ("a:1,b:x/app", "a:1,b:x/app"),
             ("bob@host", "bob@host"),
