@@ -26,8 +26,8 @@ use service::{Effect, Event, Service};
 // The options of both commands.
 #[derive(Debug, clap::Args)]
 pub struct ServiceOptions {
-    /// Be registered only while this shell command succeeds: from its first success until it fails
-    /// three times in a row
+    /// Be registered only while this command line succeeds. /bin/sh runs it, and it counts as failed
+    /// if it starts a background job with &
     #[arg(long, value_name = "LINE")]
     check: Option<OsString>,
     /// Pause between two checks

@@ -54,7 +54,7 @@ fn the_entry_exists_while_the_check_passes(case: &Case) {
 
 fn a_check_leaves_no_process_behind(case: &Case) {
     // All processes of a check share a lock on the local disk.
-    let check = "exec 8> ~/inside; flock -n 8 || touch ~/overlap; setsid sleep 1000 &
+    let check = "exec 8> ~/inside; flock -n 8 || touch ~/overlap; (setsid sleep 1000 &)
         [ ! -e ~/hang ] || { echo stuck; sleep 1000; }";
     let mut job = case.start(&format!("--check '{check}' --check-interval 50ms --check-timeout 1"));
     case.expect("up");
@@ -129,6 +129,22 @@ fn a_command_that_gets_sigterm_itself_ends_the_drain(case: &Case) {
     case.expect("");
 }
 
+fn a_check_with_a_background_job_fails(case: &Case) {
+    let start = |line| case.spawn(&format!("--check '{line}' --check-interval 50ms"));
+    for line in ["false http://web/?a=1&b=2", "false & exit 0", "trap : EXIT; false & true"] {
+        let mut job = start(line);
+        let log = job.process().wait_for_log("the check has");
+        assert!(log.contains("'&' has started a background job"), "{line}: {log}");
+        case.expect("");
+    }
+    // Only some shells take `&>` for a redirection.
+    let log = start("false &>/dev/null").process().wait_for_log("the check has");
+    assert!(log.contains("not registered yet"), "{log}");
+
+    let _job = start(r#"set -u; [ $# = 0 ] && true "a&b" 2>&1 && (true & wait $!) # a comment"#);
+    case.expect("up");
+}
+
 fn run(test: fn(&Case), timeout: u32, register: &str) {
     let server = Znoded::start();
     let hosts = Hosts::of(&server.address(), &format!("timeout={timeout}"));
@@ -162,4 +178,5 @@ with_both_commands![20;
     a_drain_withholds_only_the_first_sigterm,
     an_outage_does_not_extend_a_drain,
     a_command_that_gets_sigterm_itself_ends_the_drain,
+    a_check_with_a_background_job_fails,
 ];

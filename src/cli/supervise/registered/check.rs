@@ -14,11 +14,16 @@ use crate::cli::supervise::channel::Peer;
 use crate::cli::supervise::child::CommandLine;
 use crate::cli::supervise::protocol::{Extent, Order, Report};
 
+const SHELL: &str = "/bin/sh";
+
 /// How many bytes from the end of the output go into a message.
 const OUTPUT_LENGTH_MAX: usize = 300;
 
+/// The shell's exit status if the line has started a background job. Common programs do not use it.
+const EXIT_BACKGROUND: i32 = 213;
+
 pub struct Check<'a> {
-    command: [OsString; 4],
+    command: [OsString; 5],
     environment: &'a [(&'static str, String)],
     run: Option<io::Result<Run>>,
     /// The end of what the last run has printed.
@@ -32,9 +37,8 @@ struct Run {
 
 impl<'a> Check<'a> {
     pub fn new(line: Option<&OsStr>, environment: &'a [(&'static str, String)]) -> Check<'a> {
-        let redirect = r#"exec /bin/sh -c "$0" </dev/null 2>&1"#;
-        let command =
-            ["/bin/sh".into(), "-c".into(), redirect.into(), line.unwrap_or_default().into()];
+        let line = line.unwrap_or_default();
+        let command = [SHELL.into(), "-c".into(), script().into(), SHELL.into(), line.into()];
         Check { command, environment, run: None, output: Vec::new() }
     }
 
@@ -111,9 +115,24 @@ impl Run {
     }
 }
 
+/// Returns a script that runs its argument as a line without arguments.
+///
+/// The status of a background job is lost, so dash would let `curl URL &>/dev/null` always pass. The
+/// trap covers a line that calls `exit`, and the second test one that sets its own trap.
+fn script() -> String {
+    let refuse_jobs = format!(r#"[ -z "${{!-}}" ] || exit {EXIT_BACKGROUND}"#);
+    format!(
+        r#"exec </dev/null 2>&1; trap '{refuse_jobs}' EXIT; eval "shift; $1"; set -- "$?"; {refuse_jobs}; exit "$1""#
+    )
+}
+
 fn judge(status: ExitStatus) -> Result<(), String> {
     match status.code() {
         Some(0) => Ok(()),
+        Some(EXIT_BACKGROUND) => Err(format!(
+            "'&' has started a background job in {SHELL}: quote URLs, and write '>/dev/null 2>&1' \
+             for '&>/dev/null'"
+        )),
         Some(code) => Err(format!("exit status {code}")),
         None => Err(format!("killed by signal {}", status.signal().unwrap_or_default())),
     }
