@@ -9,6 +9,7 @@ mod service;
 use std::ffi::OsString;
 use std::time::Duration;
 
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -28,7 +29,7 @@ use service::{Effect, Event, Service};
 pub struct ServiceOptions {
     /// Be registered only while this command line succeeds. /bin/sh runs it, and it counts as failed
     /// if it starts a background job with &
-    #[arg(long, value_name = "LINE")]
+    #[arg(long, value_name = "LINE", value_parser = OsStringValueParser::new().try_map(parse_check))]
     check: Option<OsString>,
     /// Pause between two checks
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "2s")]
@@ -42,6 +43,13 @@ pub struct ServiceOptions {
     /// the wait
     #[arg(long, value_name = "TIME", value_parser = parse_wait)]
     drain: Option<Duration>,
+}
+
+fn parse_check(line: OsString) -> Result<OsString, &'static str> {
+    if line.as_encoded_bytes().trim_ascii().is_empty() {
+        return Err("an empty check would always pass (is a variable unset?)");
+    }
+    Ok(line)
 }
 
 /// When an entry is added, which decides what makes a [`Registry`] give up.

@@ -145,6 +145,16 @@ fn a_check_with_a_background_job_fails(case: &Case) {
     case.expect("up");
 }
 
+fn invalid_options_are_usage_errors(case: &Case) {
+    for (options, reason) in [
+        ("--check ''", "an empty check would always pass"),
+        ("--check ' '", "an empty check would always pass"),
+    ] {
+        let register = case.register.replace("OPTIONS", options);
+        case.hosts.sh(&format!("M=.; {register} true")).ends_saying(2, &[reason]);
+    }
+}
+
 fn run(test: fn(&Case), timeout: u32, register: &str) {
     let server = Znoded::start();
     let hosts = Hosts::of(&server.address(), &format!("timeout={timeout}"));
@@ -179,4 +189,5 @@ with_both_commands![20;
     an_outage_does_not_extend_a_drain,
     a_command_that_gets_sigterm_itself_ends_the_drain,
     a_check_with_a_background_job_fails,
+    invalid_options_are_usage_errors,
 ];
