@@ -61,6 +61,10 @@ pub fn parse_servers_after_command(text: &str) -> Result<ConnectString, String> 
 pub fn parse_wait(text: &str) -> Result<Duration, String> {
     /// The limit of [`parse_duration`].
     const SECONDS_MAX: f64 = 1e9;
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    if number.parse() == Ok(0.0) && parse_duration(&format!("1{unit}")).is_ok() {
+        return Ok(Duration::ZERO);
+    }
     match text.parse() {
         Ok(seconds) if (0.0..=SECONDS_MAX).contains(&seconds) => {
             Ok(Duration::from_secs_f64(seconds))

@@ -149,9 +149,20 @@ fn invalid_options_are_usage_errors(case: &Case) {
     for (options, reason) in [
         ("--check ''", "an empty check would always pass"),
         ("--check ' '", "an empty check would always pass"),
+        ("--drain 0x", "expected a duration"),
+        ("--check true --check-interval 0s", "expected a duration"),
     ] {
         let register = case.register.replace("OPTIONS", options);
         case.hosts.sh(&format!("M=.; {register} true")).ends_saying(2, &[reason]);
+    }
+}
+
+fn a_time_of_zero_may_have_a_unit(case: &Case) {
+    for zero in ["0", "0s", "0.0ms"] {
+        let mut job = case.start(&format!("--drain {zero}"));
+        case.hosts.sh(&format!("znode fs flock -w {zero} lock true")).ok();
+        job.process().signal(Signal::SIGTERM);
+        assert_eq!(job.code(), 3);
     }
 }
 
@@ -190,4 +201,5 @@ with_both_commands![20;
     a_command_that_gets_sigterm_itself_ends_the_drain,
     a_check_with_a_background_job_fails,
     invalid_options_are_usage_errors,
+    a_time_of_zero_may_have_a_unit,
 ];
