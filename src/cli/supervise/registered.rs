@@ -39,6 +39,14 @@ pub struct ServiceOptions {
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "5s")]
     #[arg(requires = "check")]
     check_timeout: Duration,
+    /// Register after this many successful checks in a row
+    #[arg(long, value_name = "N", default_value = "1", requires = "check")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    check_successes: u32,
+    /// Deregister after this many failed checks in a row
+    #[arg(long, value_name = "N", default_value = "3", requires = "check")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    check_failures: u32,
     /// On SIGTERM, deregister and wait this long before passing the signal on; a second SIGTERM ends
     /// the wait
     #[arg(long, value_name = "TIME", value_parser = parse_wait)]

@@ -149,6 +149,9 @@ fn invalid_options_are_usage_errors(case: &Case) {
     for (options, reason) in [
         ("--check ''", "an empty check would always pass"),
         ("--check ' '", "an empty check would always pass"),
+        ("--check true --check-successes 0", "0 is not in 1.."),
+        ("--check true --check-failures 0", "0 is not in 1.."),
+        ("--check-failures 1", "--check <LINE>"),
         ("--drain 0x", "expected a duration"),
         ("--check true --check-interval 0s", "expected a duration"),
     ] {
@@ -164,6 +167,24 @@ fn a_time_of_zero_may_have_a_unit(case: &Case) {
         job.process().signal(Signal::SIGTERM);
         assert_eq!(job.code(), 3);
     }
+}
+
+fn options_set_how_many_results_in_a_row_count(case: &Case) {
+    // Run N prints its number, and has the Nth status. All later runs pass.
+    let check = "echo >> ~/runs; run=$(wc -l < ~/runs); echo run $run
+        exit $(echo 0 0 1 0 1 1 1 0 1 1 1 | cut -d \" \" -f $run)";
+    let options = "--check-interval 10ms --check-successes 2 --check-failures 1";
+    let mut job = case.start(&format!("--check '{check}' {options}"));
+    job.process().wait_for_log("run 13");
+    case.expect("up");
+    let log = job.process().log_text();
+    let changes = log.lines().filter_map(|line| Some(line.split_once("the check has ")?.1));
+    let expected = [
+        "passed; registering; its output: run 2",
+        "failed once (exit status 1); deregistering; its output: run 3",
+        "passed; registering; its output: run 13",
+    ];
+    assert_eq!(changes.collect::<Vec<_>>(), expected);
 }
 
 fn run(test: fn(&Case), timeout: u32, register: &str) {
@@ -202,4 +223,5 @@ with_both_commands![20;
     a_check_with_a_background_job_fails,
     invalid_options_are_usage_errors,
     a_time_of_zero_may_have_a_unit,
+    options_set_how_many_results_in_a_row_count,
 ];

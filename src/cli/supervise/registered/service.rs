@@ -7,9 +7,6 @@ use std::time::Duration;
 
 use super::{Occasion, ServiceOptions};
 
-/// How many checks in a row must fail before the entry is removed.
-const FAILURES_MAX: u32 = 3;
-
 /// Signals within this time of the first are copies of it. timeout(1) sends two, and our other
 /// processes pass on what `pkill znode` or systemd sends them.
 const COPY_TIME: Duration = Duration::from_millis(500);
@@ -71,8 +68,11 @@ pub struct Service<'a> {
     /// Whether it was ever wanted, so that clients may know the address.
     was_wanted: bool,
     has_existed: bool,
-    /// The checks that have failed since the last success.
+    /// The checks that have failed since the entry was last wanted after a success. So a server that
+    /// passes too few checks to be registered is reported, and only once.
     failures: u32,
+    /// The checks that have passed since the last failure.
+    successes: u32,
 }
 
 impl<'a> Service<'a> {
@@ -86,6 +86,7 @@ impl<'a> Service<'a> {
             was_wanted: exists,
             has_existed: exists,
             failures: 0,
+            successes: 0,
         }
     }
 
@@ -147,8 +148,8 @@ impl<'a> Service<'a> {
     }
 
     fn note_success(&mut self, output: &str, effects: &mut Vec<Effect>) {
-        self.failures = 0;
-        if !self.is_wanted {
+        self.successes = self.successes.saturating_add(1);
+        if !self.is_wanted && self.successes >= self.options.check_successes {
             self.is_wanted = true;
             self.was_wanted = true;
             let occasion =
@@ -156,15 +157,22 @@ impl<'a> Service<'a> {
             effects.push(Effect::Add(occasion));
             effects.push(say("the check has passed; registering", output));
         }
+        if self.is_wanted {
+            self.failures = 0;
+        }
     }
 
     fn note_failure(&mut self, failure: &str, output: &str, effects: &mut Vec<Effect>) {
         self.failures = self.failures.saturating_add(1);
-        if self.failures == FAILURES_MAX {
+        self.successes = 0;
+        if self.failures == self.options.check_failures {
             let result = if self.is_wanted { "deregistering" } else { "not registered yet" };
             self.remove(effects);
-            let message =
-                format!("the check has failed {FAILURES_MAX} times ({failure}); {result}");
+            let times = match self.failures {
+                1 => "once".into(),
+                count => format!("{count} times"),
+            };
+            let message = format!("the check has failed {times} ({failure}); {result}");
             effects.push(say(&message, output));
         }
     }
@@ -230,6 +238,8 @@ mod tests {
             check: check.map(Into::into),
             check_interval: 2 * SECOND,
             check_timeout: 5 * SECOND,
+            check_successes: 1,
+            check_failures: 3,
             drain: Some(30 * SECOND),
         }
     }
@@ -267,6 +277,20 @@ mod tests {
         assert_eq!(check(&mut service, false), [Remove, Say(message.into())]);
         assert_eq!(check(&mut service, false), []);
         assert!(matches!(check(&mut service, true)[..], [Add(Recovery), Say(_)]));
+    }
+
+    #[test]
+    fn a_check_that_passes_too_seldom_registers_nothing_and_is_reported_once() {
+        let options = ServiceOptions { check_successes: 2, ..options(Some("check")) };
+        let mut service = Service::new(&options);
+        let effects: Vec<_> = (0..20).flat_map(|run| check(&mut service, run % 2 == 0)).collect();
+        assert!(matches!(&effects[..], [Say(message)] if message.contains("not registered yet")));
+        assert_eq!(check(&mut service, true), []);
+        assert!(matches!(check(&mut service, true)[..], [Add(FirstSuccess), Say(_)]));
+        for passes in [false, false, true, false, false] {
+            assert_eq!(check(&mut service, passes), []);
+        }
+        assert!(matches!(check(&mut service, false)[..], [Remove, Say(_)]));
     }
 
     #[test]
