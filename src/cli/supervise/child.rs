@@ -58,9 +58,10 @@ pub struct ChildCommand {
     deferred_stop: Option<control::Stop>,
     /// Grows when we stop or continue the job, which settles all stops of the command up to then.
     round: u64,
-    /// Whether SIGTERM is withheld until [`ChildCommand::terminate`].
-    pub drains: bool,
-    is_drain_requested: bool,
+    /// What a signal to `znode` counts as.
+    received: Event,
+    /// A signal that is withheld, and has not been returned yet.
+    drain_request: Option<Signal>,
     stage: Stage,
     exit: ChildExit,
     /// Only for a job on a mount.
@@ -68,7 +69,7 @@ pub struct ChildCommand {
 }
 
 pub enum JobEvent {
-    DrainRequested,
+    DrainRequested(Signal),
     Ended(ChildExit),
 }
 
@@ -165,8 +166,8 @@ impl ChildCommand {
             holds_session: !is_on_mount,
             deferred_stop: None,
             round: 0,
-            drains: false,
-            is_drain_requested: false,
+            received: Event::Received,
+            drain_request: None,
             stage: Stage::Running,
             exit: ChildExit::new(),
             hang_check: is_on_mount.then(|| HangCheck { due: Instant::now(), was_dying: false }),
@@ -188,14 +189,12 @@ impl ChildCommand {
         }
     }
 
-    /// Like [`ChildCommand::wait`], and also returns for each SIGTERM that it withholds.
+    /// Like [`ChildCommand::wait`], and also returns for each signal that it withholds.
     pub async fn next(&mut self, signals: &mut Signals) -> Result<JobEvent, Failure> {
         while self.stage != Stage::Ended {
-            if self.is_drain_requested {
-                self.is_drain_requested = false;
-                return Ok(JobEvent::DrainRequested);
+            if let Some(signal) = self.drain_request.take() {
+                return Ok(JobEvent::DrainRequested(signal));
             }
-            let received = if self.drains { Event::ReceivedBeforeDrain } else { Event::Received };
             let is_orphaned = self.stage == Stage::Orphaned;
             let may_form_group = self.group != self.command && self.foreground() == Foreground::Job;
             let report_at =
@@ -206,7 +205,7 @@ impl ChildCommand {
                 }
                 signal = signals.next() => match signal {
                     Signal::SIGCHLD => self.reap(),
-                    _ => self.react(self.command_state(), received, signal),
+                    _ => self.react(self.command_state(), self.received, signal),
                 },
                 key = async { self.witness.as_ref()?.next_key().await }, if self.witness.is_some() => {
                     match key {

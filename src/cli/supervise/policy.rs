@@ -32,8 +32,8 @@ pub enum Foreground {
 pub enum Event {
     /// `znode` has received the signal.
     Received,
-    /// It has done so with `--drain`, and has not passed SIGTERM on yet.
-    ReceivedBeforeDrain,
+    /// It has done so with `--drain`, before the end of the drain. Has the value of `--stop-signal`.
+    ReceivedBeforeDrain(Option<Signal>),
     /// The terminal has sent it to the group of the [witness](super::witness), for a keypress.
     Key,
     /// It has stopped the witness or the command, and is not SIGSTOP.
@@ -81,8 +81,10 @@ pub fn actions(
     use Foreground::{Caller, Job, NoTerminal};
 
     match (command, foreground, event, signal) {
-        (_, _, ReceivedBeforeDrain, SIGTERM) => &[Drain],
-        (_, _, ReceivedBeforeDrain, _) => actions(command, foreground, Received, signal),
+        (_, _, ReceivedBeforeDrain(_), SIGTERM) => &[Drain],
+        (_, NoTerminal, ReceivedBeforeDrain(_), SIGINT) => &[Drain],
+        (_, _, ReceivedBeforeDrain(Some(named)), _) if signal == named => &[Drain],
+        (_, _, ReceivedBeforeDrain(_), _) => actions(command, foreground, Received, signal),
 
         (_, _, Received, SIGCONT) => &[Resume],
         (Runs, _, Received, SIGTSTP) => &[Forward, Stop],
@@ -165,10 +167,18 @@ mod tests {
     }
 
     #[test]
-    fn only_sigterm_waits_for_the_drain() {
-        check(ALWAYS, ANYWHERE, ReceivedBeforeDrain, &[SIGTERM], &[Drain]);
-        check(ALWAYS, &[Other], ReceivedBeforeDrain, &[SIGINT, SIGHUP, SIGUSR1], &[Forward]);
-        check(ALWAYS, ANYWHERE, ReceivedBeforeDrain, &[SIGCONT], &[Resume]);
+    fn only_the_signals_that_stop_a_server_wait_for_the_drain() {
+        for event in [ReceivedBeforeDrain(None), ReceivedBeforeDrain(Some(SIGWINCH))] {
+            check(ALWAYS, ANYWHERE, event, &[SIGTERM], &[Drain]);
+            check(ALWAYS, &[NoTerminal], event, &[SIGINT], &[Drain]);
+            check(ALWAYS, &[NoTerminal], event, &[SIGQUIT, SIGHUP], &[ForwardUnlessSent]);
+            check(ALWAYS, &[Caller], event, &[SIGINT], &[Forward, DieLater]);
+            check(ALWAYS, &[Job, Other], event, &[SIGINT, SIGHUP, SIGUSR1], &[Forward]);
+            check(ALWAYS, ANYWHERE, event, &[SIGCONT], &[Resume]);
+        }
+        for named in [SIGINT, SIGQUIT, SIGWINCH] {
+            check(ALWAYS, ANYWHERE, ReceivedBeforeDrain(Some(named)), &[named], &[Drain]);
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::child::{ChildCommand, CommandLine, JobEvent};
 use super::exit::Ending;
 use super::protocol::Extent;
-use super::signals::Signals;
+use super::signals::{Signals, parse_stop_signal};
 use super::sleep_until;
 use crate::cli::arguments::{parse_duration, parse_wait};
 use crate::cli::failure::{Failure, print_message};
@@ -47,10 +47,13 @@ pub struct ServiceOptions {
     #[arg(long, value_name = "N", default_value = "3", requires = "check")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     check_failures: u32,
-    /// On SIGTERM, deregister and wait this long before passing the signal on; a second SIGTERM ends
-    /// the wait
+    /// On SIGTERM, or SIGINT without a terminal, deregister and wait this long before passing the
+    /// signal on; a second one ends the wait
     #[arg(long, value_name = "TIME", value_parser = parse_wait)]
     drain: Option<Duration>,
+    /// Also drain on this signal, such as QUIT for nginx
+    #[arg(long, value_name = "SIGNAL", value_parser = parse_stop_signal, requires = "drain")]
+    pub stop_signal: Option<Signal>,
 }
 
 fn parse_check(line: OsString) -> Result<OsString, &'static str> {
@@ -121,7 +124,9 @@ impl RegisteredJob<'_> {
             is_on_mount: self.is_on_mount,
             ..CommandLine::new(self.command, Extent::All, Signal::SIGTERM)
         })?;
-        child.drains = self.options.drain.is_some();
+        if self.options.drain.is_some() {
+            child.drain_first(self.options.stop_signal);
+        }
         self.supervise(child, registry, signals).await
     }
 
@@ -139,7 +144,7 @@ impl RegisteredJob<'_> {
             let event = tokio::select! {
                 biased;
                 event = child.next(signals) => match event? {
-                    JobEvent::DrainRequested => Event::DrainRequested,
+                    JobEvent::DrainRequested(signal) => Event::DrainRequested(signal),
                     JobEvent::Ended(exit) => {
                         ending = Some(exit.ending(None));
                         Event::Exited
@@ -161,7 +166,7 @@ impl RegisteredJob<'_> {
                     Effect::KillCheck => check.kill(),
                     Effect::Add(occasion) => registry.add(occasion),
                     Effect::Remove => registry.remove(),
-                    Effect::Terminate => child.terminate(),
+                    Effect::Terminate(signal) => child.terminate(signal),
                     Effect::Say(message) => print_message(&format!("{}: {message}", self.name)),
                 }
             }

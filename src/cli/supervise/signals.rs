@@ -52,6 +52,8 @@ pub fn restore_ignored() {
 
 pub struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
+    /// One more signal that ends the wait for a command's start.
+    stop_signal: Option<Signal>,
 }
 
 impl Signals {
@@ -59,13 +61,18 @@ impl Signals {
     /// nohup or a shell's `&`, stay ignored, here and in child commands.
     pub fn catch() -> Result<Signals, Failure> {
         let caught = FORWARDED.into_iter().filter(|signal| !is_ignored(*signal));
-        let mut streams = Vec::new();
-        for signal in caught.chain([Signal::SIGCONT, Signal::SIGCHLD]) {
-            let stream = unix::signal(SignalKind::from_raw(signal as i32))
-                .map_err(|error| Failure::failed(format!("cannot catch {signal}: {error}")))?;
-            streams.push((signal, stream));
+        let streams = caught.chain([Signal::SIGCONT, Signal::SIGCHLD]).map(stream);
+        Ok(Signals { streams: streams.collect::<Result<_, _>>()?, stop_signal: None })
+    }
+
+    /// Catches the signal of `--stop-signal`, even if it was ignored at startup. Otherwise it could not
+    /// stop a command that a script has started with `&`.
+    pub fn catch_stop_signal(&mut self, signal: Option<Signal>) -> Result<(), Failure> {
+        self.stop_signal = signal;
+        if let Some(signal) = signal.filter(|signal| is_ignored(*signal)) {
+            self.streams.insert(0, stream(signal)?);
         }
-        Ok(Signals { streams })
+        Ok(())
     }
 
     /// Returns the next signal. Of several, SIGCONT and SIGCHLD come last, and equal ones are merged.
@@ -99,12 +106,29 @@ impl Signals {
     pub async fn next_terminating(&mut self) -> Signal {
         loop {
             match self.next().await {
-                signal if is_terminating(signal) => return signal,
+                signal if is_terminating(signal) || Some(signal) == self.stop_signal => {
+                    return signal;
+                }
                 Signal::SIGTSTP => stop(Signal::SIGTSTP),
                 _ => {}
             }
         }
     }
+}
+
+fn stream(signal: Signal) -> Result<(Signal, unix::Signal), Failure> {
+    let stream = unix::signal(SignalKind::from_raw(signal as i32))
+        .map_err(|error| Failure::failed(format!("cannot catch {signal}: {error}")))?;
+    Ok((signal, stream))
+}
+
+/// Parses the name of a signal that is passed on, and may ask a command to exit.
+pub fn parse_stop_signal(text: &str) -> Result<Signal, &'static str> {
+    let name = text.to_ascii_uppercase();
+    let signal = format!("SIG{}", name.strip_prefix("SIG").unwrap_or(&name)).parse().ok();
+    signal
+        .filter(|signal| FORWARDED.contains(signal) && *signal != Signal::SIGTSTP)
+        .ok_or("expected QUIT, HUP, INT, TERM, USR1, USR2 or WINCH")
 }
 
 pub fn is_terminating(signal: Signal) -> bool {
@@ -188,6 +212,6 @@ pub fn die_of(signal: Signal) -> ExitCode {
     with_disposition(signal, SigHandler::SigDfl, || {
         let _ = raise(signal);
     });
-    // Reached only if the signal is blocked.
+    // Reached only if the signal is blocked, or is SIGWINCH.
     ExitCode::from(128 + signal as u8)
 }

@@ -7,6 +7,9 @@ use crate::hosts::{Hosts, SOON, children_of, wait_for_start};
 
 const JOB: &str = r#"sh -c 'trap "echo ended; exit 3" TERM; trap "echo reloaded" HUP
     echo in; while :; do sleep 0.05; done'"#;
+/// Prints the name of each signal, and survives it.
+const REPORTER: &str = r#"sh -c 'for name in TERM INT QUIT HUP WINCH; do trap "echo $name" $name; done
+    echo in; while [ ! -e ~/end ]; do sleep 0.05; done'"#;
 const CHECK: &str = "--check 'cat ~/health' --check-interval 50ms";
 
 struct Case {
@@ -25,6 +28,21 @@ impl Case {
         let mut job = self.spawn(options);
         job.wait_for("in");
         wait_for_start(&mut job);
+        job
+    }
+
+    /// Starts [`REPORTER`] without a terminal. `signals` is an option of env(1).
+    fn spawn_reporter(&self, signals: &str, options: &str) -> Background {
+        let register = self.register.replace("OPTIONS", options);
+        self.hosts
+            .start_outside(&format!("ulimit -c 0; exec setsid env {signals} {register} {REPORTER}"))
+    }
+
+    fn start_reporter(&self, signals: &str, options: &str) -> Background {
+        let mut job = self.spawn_reporter(signals, options);
+        job.wait_for("in");
+        wait_for_start(&mut job);
+        self.expect("up");
         job
     }
 
@@ -152,6 +170,9 @@ fn invalid_options_are_usage_errors(case: &Case) {
         ("--check true --check-successes 0", "0 is not in 1.."),
         ("--check true --check-failures 0", "0 is not in 1.."),
         ("--check-failures 1", "--check <LINE>"),
+        ("--drain 1 --stop-signal KILL", "expected QUIT, HUP"),
+        ("--drain 1 --stop-signal TSTP", "expected QUIT, HUP"),
+        ("--stop-signal QUIT", "--drain <TIME>"),
         ("--drain 0x", "expected a duration"),
         ("--check true --check-interval 0s", "expected a duration"),
     ] {
@@ -185,6 +206,64 @@ fn options_set_how_many_results_in_a_row_count(case: &Case) {
         "passed; registering; its output: run 13",
     ];
     assert_eq!(changes.collect::<Vec<_>>(), expected);
+}
+
+fn each_stop_signal_drains_and_is_then_passed_on(case: &Case) {
+    for (signal, at_start, option) in [
+        (Signal::SIGINT, "--default-signal", ""),
+        (Signal::SIGTERM, "--default-signal", "--stop-signal QUIT"),
+        (Signal::SIGQUIT, "--default-signal", "--stop-signal QUIT"),
+        // As after the `&` of a script.
+        (Signal::SIGQUIT, "--ignore-signal=QUIT", "--stop-signal SIGQUIT"),
+        (Signal::SIGWINCH, "--default-signal", "--stop-signal winch"),
+    ] {
+        let mut job = case.start_reporter(at_start, &format!("--drain 0.1 {option}"));
+        job.process().signal(signal);
+        job.process().wait_for_log(&format!("deregistering; {signal} follows in 0.1 s"));
+        let name = &signal.as_str()["SIG".len()..];
+        job.wait_for(name);
+        case.expect("");
+        case.hosts.touch("end");
+        assert_eq!(job.code(), 0);
+        assert_eq!(job.has_said("TERM"), signal == Signal::SIGTERM);
+        std::fs::remove_file(case.hosts.home.join("end")).unwrap();
+    }
+}
+
+fn sigquit_is_withheld_only_if_it_is_named(case: &Case) {
+    for is_named in [false, true] {
+        let option = if is_named { "--stop-signal QUIT" } else { "" };
+        let mut job = case.start_reporter("--default-signal", &format!("--drain 1h {option}"));
+        job.process().signal(Signal::SIGQUIT);
+        if is_named {
+            case.expect("");
+        } else {
+            job.wait_for("QUIT");
+        }
+        // Signals keep their order, so a SIGQUIT would have come first.
+        job.process().signal(Signal::SIGHUP);
+        job.wait_for("HUP");
+        assert_eq!(job.has_said("QUIT"), !is_named);
+        case.expect(if is_named { "" } else { "up" });
+        if is_named {
+            job.process().signal(Signal::SIGTERM);
+            job.wait_for("QUIT");
+            job.wait_for("TERM");
+        }
+        case.hosts.touch("end");
+        assert_eq!(job.code(), 0);
+        std::fs::remove_file(case.hosts.home.join("end")).unwrap();
+    }
+}
+
+fn the_stop_signal_ends_the_wait_for_a_name(case: &Case) {
+    case.hosts.remote("mkdir web; echo other > web/a@eph");
+    case.hosts.sh("").ok();
+    let mut job = case.spawn_reporter("--default-signal", "--drain 1h --stop-signal WINCH");
+    job.process().wait_for_log("waiting until it is deleted");
+    job.process().signal(Signal::SIGWINCH);
+    assert_eq!(job.code(), 128 + Signal::SIGWINCH as i32);
+    assert!(!job.has_said("in"));
 }
 
 fn run(test: fn(&Case), timeout: u32, register: &str) {
@@ -224,4 +303,7 @@ with_both_commands![20;
     invalid_options_are_usage_errors,
     a_time_of_zero_may_have_a_unit,
     options_set_how_many_results_in_a_row_count,
+    each_stop_signal_drains_and_is_then_passed_on,
+    sigquit_is_withheld_only_if_it_is_named,
+    the_stop_signal_ends_the_wait_for_a_name,
 ];

@@ -40,7 +40,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// With --check, the command starts first, and PATH exists only while the check passes. If PATH then
 /// cannot be created for a reason other than an outage, znode stops the command and exits with 1.
 ///
-/// --drain works only if SIGTERM goes to znode alone, so set KillMode=mixed in a systemd unit.
+/// --drain works only if the signal goes to znode alone, so set KillMode=mixed in a systemd unit.
 /// Otherwise systemd signals the command directly. In that case znode removes PATH, sends no second
 /// SIGTERM, and exits when the command does.
 #[derive(Debug, clap::Args)]
@@ -85,6 +85,7 @@ pub struct RegisterCommand {
 impl RegisterCommand {
     pub async fn run(self, connector: &Connector<'_>) -> Result<ExitCode, Failure> {
         let mut signals = Signals::catch()?;
+        signals.catch_stop_signal(self.service.stop_signal)?;
         let length_max = connector.client_options()?.frame_length_max;
         let data = self.data.as_deref().map(|data| read_data_argument(data, length_max));
         let data = data.transpose()?;

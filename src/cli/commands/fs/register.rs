@@ -41,7 +41,7 @@ use crate::cli::supervise::signals::Signals;
 /// cannot be created for a reason other than an outage, znode stops the command and exits with 1.
 /// The command must not write to FILE, since that would create a permanent file while FILE is absent.
 ///
-/// --drain works only if SIGTERM goes to znode alone, so set KillMode=mixed in a systemd unit.
+/// --drain works only if the signal goes to znode alone, so set KillMode=mixed in a systemd unit.
 /// Otherwise systemd signals the command directly. In that case znode removes FILE, sends no second
 /// SIGTERM, and exits when the command does.
 #[derive(Debug, clap::Args)]
@@ -78,6 +78,7 @@ impl RegisterCommand {
         helper: &Connection,
         signals: &mut Signals,
     ) -> Result<End, Failure> {
+        signals.catch_stop_signal(self.service.stop_signal)?;
         let path = absolute(&self.file)?;
         let data = tokio::select! {
             data = self.prepare(helper, &path) => data.map_err(|why| failed(&self.file, why))?,

@@ -23,10 +23,15 @@ impl ChildCommand {
         self.terminal.as_ref().map_or(Foreground::NoTerminal, Terminal::foreground)
     }
 
-    /// Passes SIGTERM on, as if it had just arrived, and withholds no later one.
-    pub fn terminate(&mut self) {
-        self.drains = false;
-        self.react(self.command_state(), Event::Received, Signal::SIGTERM);
+    /// Withholds the signals that stop a server, until [`ChildCommand::terminate`].
+    pub fn drain_first(&mut self, stop_signal: Option<Signal>) {
+        self.received = Event::ReceivedBeforeDrain(stop_signal);
+    }
+
+    /// Passes a signal on, as if it had just arrived, and withholds no later one.
+    pub fn terminate(&mut self, signal: Signal) {
+        self.received = Event::Received;
+        self.react(self.command_state(), Event::Received, signal);
     }
 
     pub(super) fn react(&mut self, command: Command, event: Event, signal: Signal) {
@@ -50,7 +55,7 @@ impl ChildCommand {
             match action {
                 Action::Forward => self.order(&Order::Signal { number, reached: None }),
                 Action::ForwardUnlessSent => self.order(&Order::SignalUnlessSent(number)),
-                Action::Drain => self.is_drain_requested = true,
+                Action::Drain => self.drain_request = Some(signal),
                 Action::ForwardToRest => {
                     self.order(&Order::Signal { number, reached: Some(group.as_raw()) });
                 }

@@ -1,13 +1,15 @@
-//! Decides when a running command is registered, when it is checked, and when it gets SIGTERM. No I/O.
+//! Decides when a running command is registered, when it is checked, and when it is stopped. No I/O.
 //! Times count from the start of the command.
 //!
 //! Nothing here waits for the servers, so an outage delays neither a check nor the end of a drain.
 
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
+
 use super::{Occasion, ServiceOptions};
 
-/// Signals within this time of the first are copies of it. timeout(1) sends two, and our other
+/// Equal signals within this time of the first are copies of it. timeout(1) sends two, and our other
 /// processes pass on what `pkill znode` or systemd sends them.
 const COPY_TIME: Duration = Duration::from_millis(500);
 
@@ -25,8 +27,8 @@ pub enum Event {
     Added,
     /// The entry cannot be created, or has ended for good.
     Failed(String),
-    /// SIGTERM has arrived, and was withheld.
-    DrainRequested,
+    /// A signal that stops the command has arrived, and was withheld.
+    DrainRequested(Signal),
     /// All processes of the command have exited.
     Exited,
 }
@@ -37,8 +39,8 @@ pub enum Effect {
     KillCheck,
     Add(Occasion),
     Remove,
-    /// Sends SIGTERM to the command.
-    Terminate,
+    /// Sends this signal to the command.
+    Terminate(Signal),
     Say(String),
 }
 
@@ -53,6 +55,7 @@ enum Phase {
     },
     Draining {
         since: Duration,
+        signal: Signal,
     },
     /// The checks are over, or there are none.
     Idle,
@@ -93,7 +96,7 @@ impl<'a> Service<'a> {
     pub fn due(&self) -> Option<Duration> {
         match self.phase {
             Phase::Pausing(time) | Phase::Checking { deadline: time, .. } => Some(time),
-            Phase::Draining { since } => Some(since + self.drain()),
+            Phase::Draining { since, .. } => Some(since + self.drain()),
             Phase::Idle | Phase::Refused => None,
         }
     }
@@ -131,12 +134,17 @@ impl<'a> Service<'a> {
             (Event::Added, _) => self.has_existed = true,
             (Event::Failed(reason), _) => self.give_up(&reason, &mut effects),
 
-            (Event::DrainRequested, Phase::Draining { since }) if now < since + COPY_TIME => {}
-            (Event::DrainRequested | Event::Due { .. }, Phase::Draining { .. }) => {
-                self.phase = Phase::Idle;
-                effects.push(Effect::Terminate);
+            (Event::DrainRequested(second), Phase::Draining { since, signal }) => {
+                if second != signal {
+                    self.end_drain(&[signal, second], &mut effects);
+                } else if now >= since + COPY_TIME {
+                    self.end_drain(&[signal], &mut effects);
+                }
             }
-            (Event::DrainRequested, _) => self.begin_drain(now, &mut effects),
+            (Event::Due { .. }, Phase::Draining { signal, .. }) => {
+                self.end_drain(&[signal], &mut effects);
+            }
+            (Event::DrainRequested(signal), _) => self.begin_drain(signal, now, &mut effects),
             (Event::Exited, Phase::Draining { .. }) => effects.push(Effect::Say(
                 "the command has exited before the end of the drain (in a systemd unit, set \
                  KillMode=mixed)"
@@ -177,15 +185,20 @@ impl<'a> Service<'a> {
         }
     }
 
-    fn begin_drain(&mut self, now: Duration, effects: &mut Vec<Effect>) {
+    fn begin_drain(&mut self, signal: Signal, now: Duration, effects: &mut Vec<Effect>) {
         self.end_checks(effects);
         if self.was_wanted {
-            self.phase = Phase::Draining { since: now };
+            self.phase = Phase::Draining { since: now, signal };
             let seconds = self.drain().as_secs_f64();
-            effects.push(Effect::Say(format!("deregistering; SIGTERM follows in {seconds} s")));
+            effects.push(Effect::Say(format!("deregistering; {signal} follows in {seconds} s")));
         } else {
-            effects.push(Effect::Terminate);
+            effects.push(Effect::Terminate(signal));
         }
+    }
+
+    fn end_drain(&mut self, withheld: &[Signal], effects: &mut Vec<Effect>) {
+        self.phase = Phase::Idle;
+        effects.extend(withheld.iter().copied().map(Effect::Terminate));
     }
 
     /// Without a check, a refusal would have kept the command from starting.
@@ -197,7 +210,7 @@ impl<'a> Service<'a> {
         } else {
             self.phase = Phase::Refused;
             effects.push(Effect::Say(format!("{reason}; stopping the command")));
-            effects.push(Effect::Terminate);
+            effects.push(Effect::Terminate(Signal::SIGTERM));
         }
     }
 
@@ -227,6 +240,8 @@ fn say(message: &str, output: &str) -> Effect {
 
 #[cfg(test)]
 mod tests {
+    use nix::sys::signal::Signal::{SIGQUIT, SIGTERM};
+
     use super::Effect::{Add, KillCheck, Remove, Say, StartCheck, Terminate};
     use super::Occasion::{FirstSuccess, Recovery};
     use super::*;
@@ -299,7 +314,7 @@ mod tests {
         let mut service = Service::new(&options);
         let effects: Vec<_> = (0..9).flat_map(|_| check(&mut service, false)).collect();
         assert!(matches!(&effects[..], [Say(message)] if message.contains("not registered yet")));
-        assert_eq!(service.step(Event::DrainRequested, SECOND), [Terminate]);
+        assert_eq!(service.step(Event::DrainRequested(SIGTERM), SECOND), [Terminate(SIGTERM)]);
         assert_eq!(service.due(), None);
     }
 
@@ -318,11 +333,11 @@ mod tests {
         let options = options(Some("check"));
         let mut service = registered(&options);
         tick(&mut service);
-        let effects = service.step(Event::DrainRequested, 9 * SECOND);
+        let effects = service.step(Event::DrainRequested(SIGQUIT), 9 * SECOND);
         assert!(matches!(effects[..], [KillCheck, Remove, Say(_)]));
         assert_eq!(finish(&mut service, true), []);
         assert_eq!(service.due(), Some(39 * SECOND));
-        assert_eq!(tick(&mut service), [Terminate]);
+        assert_eq!(tick(&mut service), [Terminate(SIGQUIT)]);
         assert_eq!(service.step(Event::Exited, 40 * SECOND), []);
     }
 
@@ -330,10 +345,25 @@ mod tests {
     fn a_second_signal_ends_the_drain_but_a_copy_of_the_first_does_not() {
         let options = options(None);
         let mut service = Service::new(&options);
-        assert!(matches!(service.step(Event::DrainRequested, SECOND)[..], [Remove, Say(_)]));
-        assert_eq!(service.step(Event::DrainRequested, SECOND + COPY_TIME / 2), []);
-        assert_eq!(service.step(Event::DrainRequested, SECOND + COPY_TIME), [Terminate]);
+        assert!(matches!(
+            service.step(Event::DrainRequested(SIGTERM), SECOND)[..],
+            [Remove, Say(_)]
+        ));
+        assert_eq!(service.step(Event::DrainRequested(SIGTERM), SECOND + COPY_TIME / 2), []);
+        assert_eq!(
+            service.step(Event::DrainRequested(SIGTERM), SECOND + COPY_TIME),
+            [Terminate(SIGTERM)]
+        );
         assert_eq!(service.due(), None);
+    }
+
+    #[test]
+    fn another_signal_ends_the_drain_at_once_and_both_are_passed_on() {
+        let options = options(None);
+        let mut service = Service::new(&options);
+        service.step(Event::DrainRequested(SIGQUIT), SECOND);
+        let effects = service.step(Event::DrainRequested(SIGTERM), SECOND);
+        assert_eq!(effects, [Terminate(SIGQUIT), Terminate(SIGTERM)]);
     }
 
     #[test]
@@ -346,6 +376,8 @@ mod tests {
         let mut service = Service::new(&options);
         check(&mut service, true);
         let effects = service.step(Event::Failed("".into()), SECOND);
-        assert!(matches!(effects[..], [Remove, Say(_), Terminate]) && service.is_refused());
+        assert!(
+            matches!(effects[..], [Remove, Say(_), Terminate(SIGTERM)]) && service.is_refused()
+        );
     }
 }
