@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use nix::sys::signal::Signal;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::child::{ChildCommand, CommandLine, JobEvent};
@@ -23,6 +22,7 @@ use crate::cli::arguments::{parse_duration, parse_wait};
 use crate::cli::failure::{Failure, print_message};
 use check::Check;
 use service::{Effect, Event, Service};
+pub use service::{Obstacle, Occasion, is_retried};
 
 // The options of both commands.
 #[derive(Debug, clap::Args)]
@@ -61,17 +61,6 @@ fn parse_check(line: OsString) -> Result<OsString, &'static str> {
         return Err("an empty check would always pass (is a variable unset?)");
     }
     Ok(line)
-}
-
-/// When an entry is added, which decides what makes a [`Registry`] give up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Occasion {
-    /// Any failure does, and so does a name that stays taken.
-    BeforeCommand,
-    /// The command runs already, so outages are waited out.
-    FirstSuccess,
-    /// The entry has existed before, so a taken name is waited for without a limit too.
-    Recovery,
 }
 
 pub enum Change {

@@ -12,6 +12,16 @@ const REPORTER: &str = r#"sh -c 'for name in TERM INT QUIT HUP WINCH; do trap "e
     echo in; while [ ! -e ~/end ]; do sleep 0.05; done'"#;
 const CHECK: &str = "--check 'cat ~/health' --check-interval 50ms";
 
+/// Commands that keep the entry from being created, a part of the message, and commands that undo them.
+const OBSTACLES: [(&str, &str, &str); 2] = [
+    (
+        "znode -s $SERVER quota set /web --hard-count 1",
+        "uota exceeded",
+        "znode -s $SERVER quota rm /web",
+    ),
+    ("touch web/a", "not ephemeral", "rm web/a"),
+];
+
 struct Case {
     hosts: Hosts,
     /// The command, with `OPTIONS` in their place.
@@ -44,6 +54,18 @@ impl Case {
         wait_for_start(&mut job);
         self.expect("up");
         job
+    }
+
+    /// Sets up an obstacle once the entry is gone, and calls `recover` to make the entry due again.
+    fn waits_out(&self, job: &mut Background, obstacle: (&str, &str, &str), recover: impl Fn()) {
+        let (obstruct, reason, clear) = obstacle;
+        wait_until("the entry is gone", SOON, || self.hosts.remote("ls -A web").is_empty());
+        self.hosts.remote(obstruct);
+        recover();
+        let log = job.process().wait_for_log(reason);
+        assert!(!log.contains("no longer registered"), "{log}");
+        self.hosts.remote(clear);
+        self.expect("up");
     }
 
     #[track_caller]
@@ -266,8 +288,31 @@ fn the_stop_signal_ends_the_wait_for_a_name(case: &Case) {
     assert!(!job.has_said("in"));
 }
 
+fn a_refusal_after_a_recovery_is_waited_out_but_a_deletion_is_final(case: &Case) {
+    case.hosts.touch("health");
+    let mut job = case.start(CHECK);
+    case.expect("up");
+    for obstacle in OBSTACLES {
+        case.hosts.remote("rm ~/health");
+        case.waits_out(&mut job, obstacle, || case.hosts.touch("health"));
+    }
+
+    case.hosts.remote("rm web/a");
+    job.process().wait_for_log("no longer registered: another client deleted it");
+    job.process().signal(Signal::SIGHUP);
+    job.wait_for("reloaded");
+    case.expect("");
+}
+
+fn a_refusal_in_a_new_session_is_waited_out(case: &Case) {
+    let mut job = case.start("");
+    case.expect("up");
+    case.hosts.cut();
+    case.waits_out(&mut job, OBSTACLES[0], || case.hosts.link.mend());
+}
+
 fn run(test: fn(&Case), timeout: u32, register: &str) {
-    let server = Znoded::start();
+    let server = Znoded::configured("enforceQuota=true\n", "");
     let hosts = Hosts::of(&server.address(), &format!("timeout={timeout}"));
     let register =
         register.replace("SESSION", &format!("-s {} --timeout {timeout}", hosts.link.address()));
@@ -291,7 +336,10 @@ macro_rules! with_both_commands {
     };
 }
 
-with_both_commands![4; health_that_changes_in_an_outage_counts_afterwards];
+with_both_commands![4;
+    health_that_changes_in_an_outage_counts_afterwards,
+    a_refusal_in_a_new_session_is_waited_out,
+];
 with_both_commands![20;
     the_entry_exists_while_the_check_passes,
     a_check_leaves_no_process_behind,
@@ -306,4 +354,5 @@ with_both_commands![20;
     each_stop_signal_drains_and_is_then_passed_on,
     sigquit_is_withheld_only_if_it_is_named,
     the_stop_signal_ends_the_wait_for_a_name,
+    a_refusal_after_a_recovery_is_waited_out_but_a_deletion_is_final,
 ];

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use znodefs_client::recipe::{RecipeError, Registration, RegistrationNotice};
-use znodefs_client::{Client, Delivery, Error};
+use znodefs_client::{Client, Delivery, Error, Operations};
 use znodefs_wire::{Acl, path};
 
 use crate::cli::arguments::{
@@ -16,7 +16,7 @@ use crate::cli::arguments::{
 use crate::cli::connector::{Connector, close};
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::supervise::registered::{
-    Change, Occasion, RegisteredJob, Registry, ServiceOptions,
+    Change, Obstacle, Occasion, RegisteredJob, Registry, ServiceOptions, is_retried,
 };
 use crate::cli::supervise::signals::{self, Signals};
 use crate::cli::tree::privacy;
@@ -39,6 +39,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 ///
 /// With --check, the command starts first, and PATH exists only while the check passes. If PATH then
 /// cannot be created for a reason other than an outage, znode stops the command and exits with 1.
+/// Once PATH has existed, znode instead keeps trying, for example while a quota is full.
 ///
 /// --drain works only if the signal goes to znode alone, so set KillMode=mixed in a systemd unit.
 /// Otherwise systemd signals the command directly. In that case znode removes PATH, sends no second
@@ -102,7 +103,13 @@ impl RegisterCommand {
             is_on_mount: false,
         };
         // The registration outlives the session, whose end deletes the znode without a request.
-        let mut znode = OwnZnode { command: &self, client: &client, data, state: State::Absent };
+        let mut znode = OwnZnode {
+            command: &self,
+            client: &client,
+            data,
+            state: State::Absent,
+            last_refusal: None,
+        };
         let ending = job.run(&mut znode, &mut signals).await;
         close(&client).await;
         Ok(ending?.apply())
@@ -124,7 +131,7 @@ impl RegisterCommand {
         if self.sequential {
             request = request.sequential();
         }
-        if occasion == Occasion::Recovery {
+        if is_retried(occasion, Obstacle::Refusal) {
             request = request.with_max_wait(Duration::MAX);
         } else if let Some(wait) = self.wait {
             request = request.with_max_wait(wait);
@@ -137,19 +144,19 @@ impl RegisterCommand {
             RecipeError::Held { path, holder } => {
                 Failure::failed(format!("{path}: still owned by {holder}"))
             }
+            RecipeError::Deleted { .. } => Failure::failed("another client deleted it"),
+            RecipeError::Client(Error::Closed) => Failure::failed("session closed"),
             RecipeError::Client(error) => Failure::operation(&self.path, error, |_| None),
             error => Failure::failed(error.to_string()),
         }
     }
+}
 
-    fn describe_loss(&self, loss: RecipeError) -> Failure {
-        match loss {
-            RecipeError::Deleted { .. } => Failure::failed("another client deleted it"),
-            RecipeError::Client(Error::AuthFailed { .. } | Error::Closed) => {
-                Failure::failed("session closed")
-            }
-            error => self.failure(error),
-        }
+fn obstacle(error: &RecipeError) -> Obstacle {
+    match error {
+        RecipeError::Deleted { .. } => Obstacle::Deletion,
+        RecipeError::Client(error) if error.is_outage() => Obstacle::Outage,
+        _ => Obstacle::Refusal,
     }
 }
 
@@ -158,53 +165,73 @@ struct OwnZnode<'a> {
     client: &'a Client,
     data: Option<Bytes>,
     state: State<'a>,
+    /// The message of the refusal that is being waited out.
+    last_refusal: Option<String>,
 }
 
 /// Dropping a request or a registration deletes its znode.
 enum State<'a> {
     Absent,
-    Requested(Pin<Box<dyn Future<Output = Result<Registration, RecipeError>> + 'a>>),
+    Requested(Occasion, Pin<Box<dyn Future<Output = Result<Registration, RecipeError>> + 'a>>),
     Registered(Registration),
+}
+
+impl OwnZnode<'_> {
+    fn request(&mut self, occasion: Occasion, pause: Option<Duration>) {
+        let (command, client, data) = (self.command, self.client, self.data.clone());
+        let request = async move {
+            if let Some(pause) = pause {
+                tokio::time::sleep(pause).await;
+            }
+            command.register(client, data, occasion).await
+        };
+        self.state = State::Requested(occasion, Box::pin(request));
+    }
+
+    fn report_refusal(&mut self, failure: &Failure) {
+        if self.last_refusal.as_deref() != Some(failure.message()) {
+            print_message(&format!("{}; waiting", failure.message()));
+            self.last_refusal = Some(failure.message().into());
+        }
+    }
 }
 
 impl Registry for OwnZnode<'_> {
     fn add(&mut self, occasion: Occasion) {
-        let (command, client, data) = (self.command, self.client, self.data.clone());
-        self.state = State::Requested(Box::pin(async move {
-            loop {
-                match command.register(client, data.clone(), occasion).await {
-                    Err(RecipeError::Client(error))
-                        if error.is_outage() && occasion != Occasion::BeforeCommand =>
-                    {
-                        tokio::time::sleep(RETRY_PAUSE).await;
-                    }
-                    result => return result,
-                }
-            }
-        }));
+        self.request(occasion, None);
     }
 
     fn remove(&mut self) {
         self.state = State::Absent;
+        self.last_refusal = None;
     }
 
     async fn next(&mut self) -> Change {
-        let failure = match &mut self.state {
-            State::Absent => std::future::pending().await,
-            State::Requested(request) => match request.await {
-                Ok(registration) => {
-                    let path = registration.path();
-                    self.state = State::Registered(registration);
-                    return Change::Added(path);
-                }
-                Err(error) => self.command.failure(error),
-            },
-            State::Registered(registration) => {
-                self.command.describe_loss(registration.lost().await)
+        loop {
+            let (occasion, error) = match &mut self.state {
+                State::Absent => std::future::pending().await,
+                State::Requested(occasion, request) => match request.await {
+                    Ok(registration) => {
+                        let path = registration.path();
+                        self.state = State::Registered(registration);
+                        self.last_refusal = None;
+                        return Change::Added(path);
+                    }
+                    Err(error) => (*occasion, error),
+                },
+                State::Registered(registration) => (Occasion::Recovery, registration.lost().await),
+            };
+
+            let (obstacle, failure) = (obstacle(&error), self.command.failure(error));
+            if self.client.has_ended() || !is_retried(occasion, obstacle) {
+                self.remove();
+                return Change::Failed(failure);
             }
-        };
-        self.state = State::Absent;
-        Change::Failed(failure)
+            if obstacle == Obstacle::Refusal {
+                self.report_refusal(&failure);
+            }
+            self.request(occasion, Some(RETRY_PAUSE));
+        }
     }
 }
 

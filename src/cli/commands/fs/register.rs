@@ -39,7 +39,8 @@ use crate::cli::supervise::signals::Signals;
 ///
 /// With --check, the command starts first, and FILE exists only while the check passes. If FILE then
 /// cannot be created for a reason other than an outage, znode stops the command and exits with 1.
-/// The command must not write to FILE, since that would create a permanent file while FILE is absent.
+/// Once FILE has existed, znode instead keeps trying, for example while a quota is full. The command
+/// must not write to FILE, since that would create a permanent file while FILE is absent.
 ///
 /// --drain works only if the signal goes to znode alone, so set KillMode=mixed in a systemd unit.
 /// Otherwise systemd signals the command directly. In that case znode removes FILE, sends no second

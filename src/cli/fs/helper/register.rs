@@ -24,7 +24,7 @@ use znodefs_file_view::names::split_suffix;
 use super::place::{Directory, Status};
 use super::{Context, Error, Result, write};
 use crate::cli::fs::link::{Register, RegisterReply, Replier};
-use crate::cli::supervise::registered::Occasion;
+use crate::cli::supervise::registered::{Obstacle, Occasion, is_retried};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -103,8 +103,11 @@ pub fn keep(request: &Register, data: &File, replier: &Replier<Register>) -> Res
                     replier.send(RegisterReply::Registered(entry.full_path.clone().into()));
                 }
                 (has_registered, occasion) = (true, Occasion::Recovery);
-                if !entry.outlive(is_over)? {
+                let Some(obstacle) = entry.outlive(is_over) else {
                     return Ok(RegisterReply::Ended);
+                };
+                if !is_retried(occasion, obstacle) {
+                    return Err(Error::Refused("another client deleted it".into()));
                 }
                 say("the session has ended; registering again".into());
                 continue;
@@ -112,7 +115,7 @@ pub fn keep(request: &Register, data: &File, replier: &Replier<Register>) -> Res
             Ok(Attempt::Taken { session, session_timeout }) => {
                 let since = *taken_since.get_or_insert_with(boot_time);
                 let is_late = boot_time() > since + TIMEOUTS_TO_WAIT * session_timeout;
-                if is_late && occasion != Occasion::Recovery {
+                if is_late && !is_retried(occasion, Obstacle::Refusal) {
                     return Err(Error::Refused(format!("still owned by session {session}")));
                 }
                 say(format!("owned by session {session}; waiting until it is deleted"));
@@ -120,7 +123,9 @@ pub fn keep(request: &Register, data: &File, replier: &Replier<Register>) -> Res
             Ok(Attempt::Cancelled) => return Ok(RegisterReply::Ended),
             // Another client has been faster, which the mount is about to learn.
             Err(error) if error.is(Errno::EEXIST) => {}
-            Err(error) if is_worth_waiting(&error, occasion) => say(format!("{error}; waiting")),
+            Err(error) if is_retried(occasion, obstacle(&error)) => {
+                say(format!("{error}; waiting"))
+            }
             Err(error) => return Err(error),
         }
         if is_over(RETRY_PAUSE) {
@@ -129,18 +134,13 @@ pub fn keep(request: &Register, data: &File, replier: &Replier<Register>) -> Res
     }
 }
 
-fn is_worth_waiting(error: &Error, occasion: Occasion) -> bool {
-    match occasion {
-        Occasion::BeforeCommand => false,
-        // The path was on a mount when the command started.
-        Occasion::FirstSuccess => {
-            matches!(error, Error::NotOnMount)
-                || error.is_of_outage()
-                || error.is_of_dead_mount()
-                || error.is(Errno::ESTALE)
-        }
-        Occasion::Recovery => true,
-    }
+fn obstacle(error: &Error) -> Obstacle {
+    // The path was on a mount when the command started.
+    let is_outage = matches!(error, Error::NotOnMount)
+        || error.is_of_outage()
+        || error.is_of_dead_mount()
+        || error.is(Errno::ESTALE);
+    if is_outage { Obstacle::Outage } else { Obstacle::Refusal }
 }
 
 impl Entry {
@@ -211,15 +211,13 @@ impl Entry {
         Ok(Attempt::Created(Box::new(entry)))
     }
 
-    /// Returns true when the file has expired. Deletes it and returns false when `is_over` says so.
-    fn outlive(self, is_over: impl Fn(Duration) -> bool) -> Result<bool> {
+    /// Returns why the file has ended. Deletes it and returns `None` when `is_over` says so.
+    fn outlive(self, is_over: impl Fn(Duration) -> bool) -> Option<Obstacle> {
         while !is_over(LOOK_INTERVAL) {
             match self.state() {
-                Ok(State::Expired) => return Ok(true),
-                Err(error) if error.is_of_dead_mount() => return Ok(true),
-                Ok(State::Deleted) => {
-                    return Err(Error::Refused("another client deleted it".into()));
-                }
+                Ok(State::Expired) => return Some(Obstacle::Outage),
+                Err(error) if error.is_of_dead_mount() => return Some(Obstacle::Outage),
+                Ok(State::Deleted) => return Some(Obstacle::Deletion),
                 Ok(State::Present) | Err(_) => {}
             }
         }
@@ -232,7 +230,7 @@ impl Entry {
         {
             std::thread::sleep(END_INTERVAL);
         }
-        Ok(false)
+        None
     }
 
     fn state(&self) -> Result<State> {

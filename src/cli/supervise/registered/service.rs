@@ -6,12 +6,46 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
 
-use super::{Occasion, ServiceOptions};
+use super::ServiceOptions;
 
 /// Equal signals within this time of the first are copies of it. timeout(1) sends two, and our other
 /// processes pass on what `pkill znode` or systemd sends them.
 const COPY_TIME: Duration = Duration::from_millis(500);
+
+/// When an entry is added.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Occasion {
+    BeforeCommand,
+    /// The command runs already, and its check has passed.
+    FirstSuccess,
+    /// The entry has existed before, and was removed by a failed check or with its session.
+    Recovery,
+}
+
+/// Why an entry does not exist.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    Outage,
+    /// For example a full quota, a missing permission, or a name that stays taken.
+    Refusal,
+    /// Another client has deleted it.
+    Deletion,
+}
+
+/// Returns whether a [`Registry`](super::Registry) tries again, instead of reporting a failure.
+pub fn is_retried(occasion: Occasion, obstacle: Obstacle) -> bool {
+    match (occasion, obstacle) {
+        // That is how an operator takes a server off the list.
+        (_, Obstacle::Deletion) => false,
+        (Occasion::BeforeCommand, _) => false,
+        (Occasion::FirstSuccess, Obstacle::Outage) => true,
+        // It has never worked, so the command line may be wrong.
+        (Occasion::FirstSuccess, Obstacle::Refusal) => false,
+        (Occasion::Recovery, Obstacle::Outage | Obstacle::Refusal) => true,
+    }
+}
 
 #[derive(Debug)]
 pub enum Event {
