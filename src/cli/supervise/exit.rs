@@ -71,10 +71,10 @@ impl ChildExit {
         self.fatal_signal().filter(|signal| !self.received.contains(*signal))
     }
 
-    /// Returns whether someone has told `znode` to end. SIGHUP may only ask for a reload.
+    /// Returns whether someone has told `znode` to end. SIGHUP may only ask for a reload, and
+    /// SIGQUIT for the threads of a JVM.
     pub fn was_asked_to_exit(&self) -> bool {
-        let ending = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGQUIT];
-        ending.into_iter().any(|signal| self.received.contains(signal))
+        self.received.contains(Signal::SIGINT) || self.received.contains(Signal::SIGTERM)
     }
 
     /// Returns the exit code; 128 + N if signal N killed the command.

@@ -25,16 +25,18 @@ fn the_next_contender_leads_when_the_leader_exits(service: &mut Service) {
     assert_eq!(service.sh("znode elect --observe /e true").code, 2);
 }
 
-fn a_candidate_that_loses_its_lock_rejoins_after_a_reload_but_not_after_sigterm(
+fn a_candidate_that_loses_its_lock_rejoins_after_sighup_or_sigquit_but_not_after_sigterm(
     service: &mut Service,
 ) {
-    let job = r#"trap "echo hup >> log" HUP; trap "echo term >> log" TERM; echo run >> log
-        while :; do sleep 0.05; done"#;
-    let mut candidate = service.start(&format!("exec znode elect /e sh -c '{job}'"));
+    let job = r#"trap "echo hup >> log" HUP; trap "echo term >> log" TERM
+        trap "echo quit >> log" QUIT; echo run >> log; while :; do sleep 0.05; done"#;
+    let mut candidate = service
+        .start(&format!("ulimit -c 0; exec env --default-signal znode elect /e sh -c '{job}'"));
     let expect = |log: &str| wait_until(log, SOON, || service.read("log") == log);
     for (before, signal, after) in [
         ("run\n", Signal::SIGHUP, "run\nhup\n"),
-        ("run\nhup\nrun\n", Signal::SIGTERM, "run\nhup\nrun\nterm\n"),
+        ("run\nhup\nrun\n", Signal::SIGQUIT, "run\nhup\nrun\nquit\n"),
+        ("run\nhup\nrun\nquit\nrun\n", Signal::SIGTERM, "run\nhup\nrun\nquit\nrun\nterm\n"),
     ] {
         expect(before);
         candidate.signal(signal);
@@ -82,7 +84,7 @@ fn an_observer_exits_when_its_output_is_closed(service: &mut Service) {
 
 on_znoded![|server| &mut super::Service::of(server);
     the_next_contender_leads_when_the_leader_exits,
-    a_candidate_that_loses_its_lock_rejoins_after_a_reload_but_not_after_sigterm,
+    a_candidate_that_loses_its_lock_rejoins_after_sighup_or_sigquit_but_not_after_sigterm,
     observers_see_each_change_of_the_leader_once,
     the_current_leader_can_be_printed_once,
     an_observer_exits_when_its_output_is_closed,

@@ -20,7 +20,7 @@ use crate::cli::supervise::signals::{self, Signals};
 /// All candidates use the same PATH. The first one in the queue leads; when its command exits, the
 /// next one takes over. Signals and outages are handled as by znode lock, except that a candidate
 /// whose session is lost rejoins the election and runs the command again when it leads again. The
-/// candidate leaves the election when the command exits by itself, and after INT, TERM or QUIT.
+/// candidate leaves the election when the command exits by itself, and after INT or TERM.
 ///
 /// The Election recipe of kazoo uses the same queue.
 #[derive(Debug, clap::Args)]
@@ -39,7 +39,7 @@ Environment of the command, as for znode lock: ZNODE_LOCK_PATH, ZNODE_LOCK_CONTE
 ZNODE_LOCK_ZXID (a fencing token that increases from leader to leader), ZNODE_SERVERS.
 
 Exit status: that of the command, or 128 + N if signal N killed it; 69 if the command cannot be run;
-1 on other failures; 2 on usage errors. If the lock is lost after INT, TERM or QUIT, a status of 0
+1 on other failures; 2 on usage errors. If the lock is lost after INT or TERM, a status of 0
 becomes 75.")]
 pub struct ElectCommand {
     /// Print the leader's name now and after each change, without being a candidate
