@@ -2,6 +2,7 @@
 //!
 //! No request fails while the servers are restarted in turn, and one that hangs leaves the list. A rollout
 //! takes no second host down until the first is healthy again. A wait for a dependency outlasts an outage.
+//! nginx's list stays valid whatever is registered, and does not shrink below its least number.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -17,10 +18,11 @@ use super::run::{LIMIT, Run};
 
 const PAGE: &str = "docs/recipes.md";
 const REGISTER: &str = "List a server only while it works";
+const UPDATE: &str = "Keep nginx's list up to date";
 const KILLS: u64 = 6;
 
 /// Without `proxy_next_upstream off`, nginx would hide a server that refuses connections.
-const NGINX: &str = r#"mkdir ~/bin; cd
+const NGINX: &str = r#"cd
 printf '#!/bin/sh\nexec ~/nginx -e stderr -p ~ -c nginx.conf "$@"\n' > bin/nginx
 chmod +x bin/nginx
 cat > nginx.conf <<END
@@ -34,6 +36,25 @@ http {
 END
 until [ -e web.servers ]; do sleep 0.1; done
 exec bin/nginx"#;
+
+/// Saves a script in `~/bin` of a host.
+fn install(fleet: &Fleet, host: usize, name: &str, script: &str) {
+    let save = format!("mkdir -p ~/bin; cat > ~/bin/{name} <<'END'\n{script}\nEND");
+    fleet.ok(host, &format!("{save}\nchmod +x ~/bin/{name}"));
+}
+
+/// Installs the guide's script, and starts nginx as soon as it has a list.
+fn start_nginx(fleet: &Fleet, port: u16) -> Run {
+    // The user may not reach the build.
+    let path = std::env::var_os("PATH").unwrap();
+    let mut programs = std::env::split_paths(&path).map(|directory| directory.join("nginx"));
+    let home = fleet.host(HEALTHY).home();
+    std::fs::copy(programs.find(|file| file.exists()).expect("nginx"), home.join("nginx")).unwrap();
+    install(fleet, HEALTHY, "update-web", &script(PAGE, UPDATE).replace("/etc/nginx", "~"));
+    let nginx = fleet.run(HEALTHY, &format!("port={port}\n{NGINX}"));
+    nginx.wait_until("it is set up", || home.join("nginx.conf").exists());
+    nginx
+}
 
 /// Starts a server that answers with its port.
 fn start_server(fleet: &Fleet, port: u16) -> Run {
@@ -66,14 +87,8 @@ fn request(balancer: u16) -> Result<u16, String> {
 fn nginx_fails_no_request_while_its_servers_restart_and_drops_one_that_hangs() {
     let fleet = Fleet::start();
     let (balancer, ports) = (free_port(), [(); 3].map(|()| free_port()));
-    // The user may not reach the build.
-    let path = std::env::var_os("PATH").unwrap();
-    let mut programs = std::env::split_paths(&path).map(|directory| directory.join("nginx"));
-    let home = fleet.host(HEALTHY).home();
-    std::fs::copy(programs.find(|file| file.exists()).expect("nginx"), home.join("nginx")).unwrap();
-    let nginx = fleet.run(HEALTHY, &format!("port={balancer}\n{NGINX}"));
-    nginx.wait_until("it is set up", || home.join("nginx.conf").exists());
-    let watch = scripts(PAGE, REGISTER).remove(1).replace("/etc/nginx", "~");
+    let nginx = start_nginx(&fleet, balancer);
+    let watch = scripts(PAGE, UPDATE).remove(1).replace("/etc/nginx", "~");
     let watch = fleet.run(HEALTHY, &format!("PATH=~/bin:$PATH\n{watch}"));
     let serves = |port| watch.wait_until("it gets requests", || request(balancer) == Ok(port));
     let mut servers = ports.map(|port| start_server(&fleet, port));
@@ -98,11 +113,59 @@ fn nginx_fails_no_request_while_its_servers_restart_and_drops_one_that_hangs() {
     drop(stop);
     assert!(load.join().is_ok(), "{}{}", nginx.output(), watch.output());
 
-    let list = || std::fs::read_to_string(home.join("web.servers")).unwrap();
+    let list = || std::fs::read_to_string(fleet.host(HEALTHY).home().join("web.servers")).unwrap();
     fleet.ok(FAULTY, &format!("kill -STOP $(cat ~/{}/pid)", ports[0]));
     servers[0].wait_until("it leaves", || !list().contains(&format!(":{};", ports[0])));
     fleet.ok(FAULTY, &format!("kill -CONT $(cat ~/{}/pid)", ports[0]));
     serves(ports[0]);
+}
+
+#[test]
+fn nginx_keeps_a_valid_list_with_the_least_number_of_servers() {
+    let fleet = Fleet::start();
+    let nginx = start_nginx(&fleet, free_port());
+    let home = fleet.host(HEALTHY).home();
+    let update = || fleet.run(HEALTHY, "PATH=~/bin:$PATH; update-web").finish();
+    let ports = || {
+        let list = fleet.ok(HEALTHY, "~/bin/nginx -qt; sort ~/web.servers");
+        list.replace("server 127.0.0.1:", "").replace(";\n", " ")
+    };
+    let change = |script: &str| {
+        fleet.ok(HEALTHY, &format!("up() {{ printf 127.0.0.1:$1 > web/$1; }}; {script}"));
+    };
+
+    change("mkdir web; touch web/empty");
+    assert_ne!(update().code, Some(0));
+    assert!(!home.join("web.servers").exists());
+    change("rm web/empty; up 1");
+    // The reload fails if nginx has not started yet.
+    update();
+    nginx
+        .wait_until("it runs", || home.join("nginx.pid").metadata().is_ok_and(|pid| pid.len() > 0));
+    assert_eq!(ports(), "1 ");
+
+    // The resolver rejects an empty label without asking a name server.
+    let bad = "echo no..where:80 > web/0; up 99999; echo '}' > web/brace; mkdir web/directory";
+    for (script, expected) in [
+        ("up 2; up 3", "1 2 3 "),
+        (&format!("{bad}; up 4; rm web/1"), "2 3 4 "),
+        ("rm web/2", "3 4 "),
+        ("rm web/3; cp web/4 web/twin", "3 4 "),
+        ("rm -r web/*", "3 4 "),
+        // A listed name has stopped resolving.
+        ("echo 'server no..where:80;' >> ~/web.servers; up 5", "3 4 5 "),
+        ("up 6", "5 6 "),
+    ] {
+        change(script);
+        let outcome = update();
+        assert_eq!(outcome.code, Some(0), "{script}: {outcome:#?}");
+        assert_eq!(ports(), expected, "{script}");
+    }
+
+    // As in an outage, only some of the files can be read.
+    change("up 7; up 8; chmod 0 web/5");
+    assert_ne!(update().code, Some(0));
+    assert_eq!(ports(), "5 6 ");
 }
 
 fn roll_out(fleet: &Fleet, host: usize) -> Run {
