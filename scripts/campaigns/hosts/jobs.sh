@@ -55,8 +55,10 @@ while (my $client = $socket->accept) {
     print $client -e '/share/sick' ? "HTTP/1.0 500 Sick\r\n\r\n" : "HTTP/1.0 200 OK\r\n\r\n";
 }
 END
-    on web1 systemctl start web
-    admin wait -w 60 /shared/web/web1 --value web1:8080
+    local address
+    address=$(sed -n 's/ web1$//p' /etc/hosts):8080
+    on web1 "echo ADDRESS=$address >/etc/default/web; systemctl start web"
+    admin wait -w 60 /shared/web/web1 --value "$address"
     touch "$share/sick"
     admin wait -w 60 /shared/web/web1 --gone
     rm "$share/sick"
