@@ -70,6 +70,31 @@ END
     [ "$(on web1 systemctl show --value --property Result web)" = success ]
 }
 
+# Needs the server of drains_before_it_stops.
+continues_a_rollout_at_boot() {
+    step "the unit of the guide continues a failed rollout at boot, and starts no new one"
+    awk '/^## Roll out/ { found = 1 } found && /^```/ { if (inside++) exit; next } inside' docs/recipes.md |
+        on web1 install /dev/stdin /usr/local/bin/rollout
+    page_as_script <(sed -n '/^```ini/,/^```$/p' docs/recipes.md) | on web1
+    on web1 install /dev/stdin /usr/local/bin/run-deploy <<'END'
+#!/bin/sh
+test ! -e /share/broken && echo "$HOME" >>/share/deployments
+END
+    touch "$share/broken"
+    on web1 'systemctl --quiet enable web rollout; ! PATH=/usr/local/bin:$PATH rollout'
+    [ "$(admin ls /shared/rollout)" = web1 ]
+    rm "$share/broken"
+    shut_down web1
+    power_on web1
+    admin wait -w 120 /shared/rollout/web1 --gone
+    admin wait -w 60 /shared/web/web1 --exists
+
+    shut_down web1
+    power_on web1
+    within 120 on web1 'journalctl --boot --unit rollout | grep -q exec-condition'
+    [ "$(cat "$share/deployments")" = /root ]
+}
+
 jobs_of_units() {
     set_up_with_last_release
     upgrade_all
@@ -86,4 +111,5 @@ jobs_of_units() {
     for _ in {1..10}; do stops_with 'PIPE IGNORE TERM'; done
     stops_of_units
     drains_before_it_stops
+    continues_a_rollout_at_boot
 }

@@ -168,19 +168,34 @@ fn nginx_keeps_a_valid_list_with_the_least_number_of_servers() {
     assert_eq!(ports(), "5 6 ");
 }
 
+/// Installs the guide's script, and stand-ins for its commands. `$STATE` is the home.
+fn install_rollout(fleet: &Fleet, host: usize) {
+    let rollout = script(PAGE, "Roll out to one host at a time").replace(" /run/", " $STATE/");
+    install(fleet, host, "rollout", &rollout);
+    let systemctl = "cd $STATE; if [ $1 = stop ] || [ -e broken ]; then rm -f up; else : > up; fi";
+    for (name, script) in [
+        ("uname", format!("echo {host}").as_str()),
+        ("run-deploy", "echo deploying; test ! -e /proc/self/fd/9"),
+        ("systemctl", systemctl),
+    ] {
+        install(fleet, host, name, &format!("#!/bin/sh\n{script}"));
+    }
+}
+
+/// The faulty host runs the script as a unit without `User=` does.
 fn roll_out(fleet: &Fleet, host: usize) -> Run {
-    let prelude = format!(
-        "uname() {{ echo {host}; }}
-        run-deploy() {{ echo deploying; test ! -e /proc/self/fd/9; }}
-        systemctl() {{ if [ $1 = stop ] || [ -e ~/broken ]; then rm -f ~/up; else : > ~/up; fi; }}"
-    );
-    fleet.run(host, &format!("{prelude}\n{}", script(PAGE, "Roll out to one host at a time")))
+    let clear = if host == FAULTY { "-i" } else { "" };
+    fleet.run(
+        host,
+        &format!(r#"cd /; exec env {clear} STATE=~ PATH=~/bin:"$PATH" sh ~/bin/rollout"#),
+    )
 }
 
 #[test]
 fn a_rollout_stops_at_a_broken_host_until_that_is_healthy_again() {
     let fleet = Fleet::start();
     let _services = [FAULTY, HEALTHY].map(|host| {
+        install_rollout(&fleet, host);
         let register = "znode fs register --check 'test -e ~/up' --check-interval 50ms";
         let service = fleet.run(host, &format!(": > ~/up; exec {register} web/{host} sleep 10000"));
         fleet.ok(host, &format!("znode fs wait --exists web/{host}"));
