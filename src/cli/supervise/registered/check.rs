@@ -122,7 +122,8 @@ impl Run {
 fn script() -> String {
     let refuse_jobs = format!(r#"[ -z "${{!-}}" ] || exit {EXIT_BACKGROUND}"#);
     format!(
-        r#"exec </dev/null 2>&1; trap '{refuse_jobs}' EXIT; eval "shift; $1"; set -- "$?"; {refuse_jobs}; exit "$1""#
+        r#"exec </dev/null 2>&1; trap '{refuse_jobs}' EXIT; eval "shift; $1"
+        set -- "$?"; {refuse_jobs}; exit "$1""#
     )
 }
 
