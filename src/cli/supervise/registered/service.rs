@@ -105,8 +105,8 @@ pub struct Service<'a> {
     /// Whether it was ever wanted, so that clients may know the address.
     was_wanted: bool,
     has_existed: bool,
-    /// The checks that have failed since the entry was last wanted after a success. So a server that
-    /// passes too few checks to be registered is reported, and only once.
+    /// The checks that have failed in a row. A success that does not register the server is ignored,
+    /// so a server that passes too seldom is reported, and only once.
     failures: u32,
     /// The checks that have passed since the last failure.
     successes: u32,
@@ -290,6 +290,7 @@ mod tests {
             check_successes: 1,
             check_failures: 3,
             drain: Some(30 * SECOND),
+            stop_signal: None,
         }
     }
 
