@@ -199,7 +199,8 @@ fn invalid_options_are_usage_errors(case: &Case) {
         ("--check true --check-interval 0s", "expected a duration"),
     ] {
         let register = case.register.replace("OPTIONS", options);
-        case.hosts.sh(&format!("M=.; {register} true")).ends_saying(2, &[reason]);
+        let ran = case.hosts.sh(&format!("M=.; {register} true"));
+        assert!(ran.code == 2 && ran.stderr.contains(reason), "{ran:#?}");
     }
 }
 
@@ -289,6 +290,7 @@ fn the_stop_signal_ends_the_wait_for_a_name(case: &Case) {
 }
 
 fn a_refusal_after_a_recovery_is_waited_out_but_a_deletion_is_final(case: &Case) {
+    case.hosts.remote("mkdir web");
     case.hosts.touch("health");
     let mut job = case.start(CHECK);
     case.expect("up");
