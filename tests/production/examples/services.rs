@@ -162,10 +162,12 @@ fn nginx_keeps_a_valid_list_with_the_least_number_of_servers() {
         assert_eq!(ports(), expected, "{script}");
     }
 
-    // As in an outage, only some of the files can be read.
-    change("up 7; up 8; chmod 0 web/5");
-    assert_ne!(update().code, Some(0));
-    assert_eq!(ports(), "5 6 ");
+    // An outage may begin between two reads, and a missing mount has no directory.
+    for script in ["up 7; up 8; chmod 0 web/5", "rm -rf web"] {
+        change(script);
+        assert_ne!(update().code, Some(0), "{script}");
+        assert_eq!(ports(), "5 6 ", "{script}");
+    }
 }
 
 /// Installs the guide's script, and stand-ins for its commands. `$STATE` is the home.
