@@ -91,7 +91,7 @@ END
 
     shut_down web1
     power_on web1
-    within 120 on web1 'journalctl --boot --unit rollout | grep -q exec-condition'
+    within 120 on web1 'systemctl show --value --property Result rollout | grep -qx exec-condition'
     [ "$(cat "$share/deployments")" = /root ]
 }
 
