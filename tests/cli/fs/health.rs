@@ -66,6 +66,7 @@ impl Case {
         assert!(!log.contains("no longer registered"), "{log}");
         self.hosts.remote(clear);
         self.expect("up");
+        job.process().wait_for_log("registered again");
     }
 
     #[track_caller]

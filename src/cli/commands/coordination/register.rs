@@ -214,7 +214,9 @@ impl Registry for OwnZnode<'_> {
                     Ok(registration) => {
                         let path = registration.path();
                         self.state = State::Registered(registration);
-                        self.last_refusal = None;
+                        if self.last_refusal.take().is_some() {
+                            print_message(&format!("{path}: registered again"));
+                        }
                         return Change::Added(path);
                     }
                     Err(error) => (*occasion, error),

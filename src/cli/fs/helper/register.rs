@@ -92,7 +92,7 @@ pub fn keep(request: &Register, data: &File, replier: &Replier<Register>) -> Res
     data.read_exact_at(&mut value, 0).to("read the data")?;
     let mut taken_since = None;
     let mut occasion = request.occasion;
-    let mut has_registered = false;
+    let (mut has_registered, mut has_failed) = (false, false);
     loop {
         let is_cancelled = || occasion != Occasion::BeforeCommand && is_over(Duration::ZERO);
         match Entry::create(request.path.as_ref(), &value, is_cancelled) {
@@ -101,6 +101,9 @@ pub fn keep(request: &Register, data: &File, replier: &Replier<Register>) -> Res
                     say("registered again in a new session".into());
                 } else {
                     replier.send(RegisterReply::Registered(entry.full_path.clone().into()));
+                    if has_failed && occasion == Occasion::Recovery {
+                        say("registered again".into());
+                    }
                 }
                 (has_registered, occasion) = (true, Occasion::Recovery);
                 let Some(obstacle) = entry.outlive(is_over) else {
@@ -128,6 +131,7 @@ pub fn keep(request: &Register, data: &File, replier: &Replier<Register>) -> Res
             }
             Err(error) => return Err(error),
         }
+        has_failed = true;
         if is_over(RETRY_PAUSE) {
             return Ok(RegisterReply::Ended);
         }
