@@ -210,6 +210,7 @@ impl Keeper {
                     let Ok(signal) = Signal::try_from(number) else { continue };
                     self.job.terminate_unreached(signal);
                 }
+                Order::Dismiss => self.dismiss(),
                 Order::LeaveSession => self.job.leave_session(),
                 Order::Kill => self.is_killing = true,
             }
@@ -229,11 +230,15 @@ impl Keeper {
                 Reached::Service => self.job.signal_outside_service(signal),
             }
             if is_terminating(signal) {
-                self.job.continue_if_stopped();
-                if matches!(self.remains, Remains::Awaited) {
-                    self.remains = Remains::Dismissed;
-                }
+                self.dismiss();
             }
+        }
+    }
+
+    fn dismiss(&mut self) {
+        self.job.continue_if_stopped();
+        if matches!(self.remains, Remains::Awaited) {
+            self.remains = Remains::Dismissed;
         }
     }
 

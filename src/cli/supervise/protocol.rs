@@ -52,6 +52,8 @@ pub enum Order {
     SignalUnlessSent(i32),
     /// Sends SIGTERM to the processes that this signal would miss.
     TerminateUnreached(i32),
+    /// The job has got a signal that stops it, although that is not a terminating one.
+    Dismiss,
     /// No shell will give the job the terminal, so using that must fail instead of stopping the job.
     LeaveSession,
     Kill,

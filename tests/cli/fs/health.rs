@@ -254,6 +254,15 @@ fn each_stop_signal_drains_and_is_then_passed_on(case: &Case) {
     }
 }
 
+fn every_stop_signal_ends_the_daemons_that_the_server_leaves(case: &Case) {
+    let register = case.register.replace("OPTIONS", "--drain 0 --stop-signal USR1");
+    let server = r#"sh -c 'setsid sh -c "echo in; exec sleep 1000" & exec sleep 1000'"#;
+    let mut job = case.hosts.start_outside(&format!("exec setsid {register} {server}"));
+    job.wait_for("in");
+    job.process().signal(Signal::SIGUSR1);
+    assert_eq!(job.code(), 128 + Signal::SIGUSR1 as i32);
+}
+
 fn sigquit_is_withheld_only_if_it_is_named(case: &Case) {
     for is_named in [false, true] {
         let option = if is_named { "--stop-signal QUIT" } else { "" };
@@ -355,6 +364,7 @@ with_both_commands![20;
     a_time_of_zero_may_have_a_unit,
     options_set_how_many_results_in_a_row_count,
     each_stop_signal_drains_and_is_then_passed_on,
+    every_stop_signal_ends_the_daemons_that_the_server_leaves,
     sigquit_is_withheld_only_if_it_is_named,
     the_stop_signal_ends_the_wait_for_a_name,
     a_refusal_after_a_recovery_is_waited_out_but_a_deletion_is_final,

@@ -32,6 +32,9 @@ impl ChildCommand {
     pub fn terminate(&mut self, signal: Signal) {
         self.received = Event::Received;
         self.react(self.command_state(), Event::Received, signal);
+        if !signals::is_terminating(signal) {
+            self.order(&Order::Dismiss);
+        }
     }
 
     pub(super) fn react(&mut self, command: Command, event: Event, signal: Signal) {
