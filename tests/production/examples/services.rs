@@ -34,7 +34,7 @@ http {
     server { listen 127.0.0.1:$port; location / { proxy_pass http://web; proxy_next_upstream off; } }
 }
 END
-until [ -e web.servers ]; do sleep 0.1; done
+until [ -s web.servers ]; do sleep 0.1; done
 exec bin/nginx"#;
 
 /// Saves a script in `~/bin` of a host.
@@ -136,7 +136,7 @@ fn nginx_keeps_a_valid_list_with_the_least_number_of_servers() {
 
     change("mkdir web; touch web/empty");
     assert_ne!(update().code, Some(0));
-    assert!(!home.join("web.servers").exists());
+    assert_eq!(fleet.ok(HEALTHY, "cat ~/web.servers"), "");
     change("rm web/empty; up 1");
     // The reload fails if nginx has not started yet.
     update();
@@ -155,6 +155,11 @@ fn nginx_keeps_a_valid_list_with_the_least_number_of_servers() {
         // A listed name has stopped resolving.
         ("echo 'server no..where:80;' >> ~/web.servers; up 5", "3 4 5 "),
         ("up 6", "5 6 "),
+        (
+            "echo '127.0.0.1:1 backup' > web/1; printf 127.0.0.1:2 > two; ln -s ../two web/2; up 99999",
+            "1 backup 2 5 6 ",
+        ),
+        ("rm web/1 web/2 web/99999", "5 6 "),
     ] {
         change(script);
         let outcome = update();
@@ -163,7 +168,9 @@ fn nginx_keeps_a_valid_list_with_the_least_number_of_servers() {
     }
 
     // An outage may begin between two reads, and a missing mount has no directory.
-    for script in ["up 7; up 8; chmod 0 web/5", "rm -rf web"] {
+    // Each backup is valid, but a list needs another server too.
+    let backups = "for n in 5 6; do echo 127.0.0.1:$n backup > web/$n; done";
+    for script in [backups, "up 7; up 8; chmod 0 web/5", "rm -rf web"] {
         change(script);
         assert_ne!(update().code, Some(0), "{script}");
         assert_eq!(ports(), "5 6 ", "{script}");
