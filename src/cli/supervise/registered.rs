@@ -51,7 +51,8 @@ pub struct ServiceOptions {
     /// signal on; a second one ends the wait
     #[arg(long, value_name = "TIME", value_parser = parse_wait)]
     drain: Option<Duration>,
-    /// Also drain on this signal, such as QUIT for nginx
+    /// Also drain when znode gets this signal, such as QUIT for nginx. A key on the terminal goes
+    /// straight to the command
     #[arg(long, value_name = "SIGNAL", value_parser = parse_stop_signal, requires = "drain")]
     pub stop_signal: Option<Signal>,
 }

@@ -118,7 +118,8 @@ impl Run {
 /// Returns a script that runs its argument as a line without arguments.
 ///
 /// The status of a background job is lost, so dash would let `curl URL &>/dev/null` always pass. The
-/// trap covers a line that calls `exit`, and the second test one that sets its own trap.
+/// trap covers a line that calls `exit`, and the second test one that sets its own trap. A line that
+/// does both, or calls `exec`, is not checked.
 fn script() -> String {
     let refuse_jobs = format!(r#"[ -z "${{!-}}" ] || exit {EXIT_BACKGROUND}"#);
     format!(
