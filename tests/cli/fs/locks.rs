@@ -37,7 +37,8 @@ fn a_long_list_is_complete_and_a_chroot_hides_the_rest() {
     let server = Znoded::start();
     let hosts = Hosts::of(&server.address(), "soft");
     let script = format!(
-        "mkdir app; for f in outside app/a@@eph app/{{1..200}}; do exec {{fd}}>> $f; flock $fd; done
+        "mkdir app; for f in outside app/a@@eph app/{{1..200}}; do exec {{fd}}>> $f; fds+=\" $fd\"; done
+        python3 -c 'import fcntl, sys; [fcntl.flock(int(fd), fcntl.LOCK_EX) for fd in sys.argv[1:]]' $fds
         exec {JOB}"
     );
     let holder = hosts.start(&script);
