@@ -9,6 +9,7 @@ use znodefs::recipe::LockMode;
 
 use super::{SCRIPTS, run_round};
 use crate::mount::programs::{Mount, caller};
+use crate::mount::watches::Filtering;
 use crate::mount::{Idle, World};
 
 const IN_TURN: &str = "no lock is held by two";
@@ -17,7 +18,10 @@ const IN_TURN: &str = "no lock is held by two";
 const SETTLE_US: u64 = 1_000_000;
 
 pub async fn run(world: &Arc<World>, idle: &Idle, mounts: &[Arc<Mount>]) {
-    run_round(world, idle, play(world.clone(), mounts.to_vec())).await;
+    // Without zxids in its events, a mount cannot recognize the rename of another host.
+    if world.filtering != Filtering::NoneWithoutZxids {
+        run_round(world, idle, play(world.clone(), mounts.to_vec())).await;
+    }
 }
 
 async fn play(world: Arc<World>, mounts: Vec<Arc<Mount>>) -> Result<(), Errno> {
