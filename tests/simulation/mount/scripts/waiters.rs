@@ -25,6 +25,10 @@ pub async fn run(world: &Arc<World>, idle: &Idle, mounts: &[Arc<Mount>]) {
 }
 
 async fn play(world: Arc<World>, mounts: Vec<Arc<Mount>>) -> Result<(), Errno> {
+    // A take-over may cut the connection, and an expiry would rightly end the holder's lock.
+    for mount in &mounts {
+        mount.session.never_expire();
+    }
     let (random, script) = (&world.random, caller(90));
     let any_mount = || mounts[random.below(mounts.len())].clone();
     let path = |name: &str| format!("{SCRIPTS}/waited-{name}");
