@@ -40,7 +40,7 @@ pub fn resolve(path: &Path) -> Result<RootPath, RootPathError> {
             found.path.pop();
             continue;
         }
-        // The sticky bit is no protection: anyone can create the entry once it is gone.
+        // The sticky bit does not help: anyone can create the entry once it is gone.
         let is_open = |it: std::fs::Metadata| it.uid() != 0 || it.mode() & 0o022 != 0;
         if found.open_directory.is_none() && found.path.metadata().is_ok_and(is_open) {
             found.open_directory = Some(found.path.clone());

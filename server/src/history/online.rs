@@ -173,8 +173,8 @@ impl Run {
         })
     }
 
-    /// Refuses the past of open znodes. It is no [`Refusal`], since another replica may have other
-    /// settings.
+    /// Refuses the past of open znodes. This is not a [`Refusal`], since another replica may have
+    /// other settings.
     fn refuse_open_znodes(&self) -> End {
         let remedy = if self.shared.config.has_file {
             "to show it to all clients, set history.superusersOnly=false in zoo.cfg"

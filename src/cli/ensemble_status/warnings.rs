@@ -23,8 +23,8 @@ impl EnsembleStatus {
             .filter_map(|(address, server)| Some((&**address, self.warning(server)?)))
     }
 
-    /// Returns each address whose history is cut short, with its note. That is no warning, since it
-    /// must not hold up an upgrade.
+    /// Returns each address whose history is cut short, with its note. The note is not a warning, since
+    /// it must not hold up an upgrade.
     pub fn notes(&self) -> impl Iterator<Item = (&String, &String)> {
         let servers = self.servers.iter();
         servers.filter_map(|(address, server)| Some((address, server.values.get("History")?)))

@@ -108,8 +108,8 @@ impl ExpiringFiles {
         })
     }
 
-    /// Returns the TTL of a file that is no lock, if the mount has seen it expire, and no other take
-    /// its name.
+    /// Returns the TTL of a file that is not a lock, if the mount has seen it expire and has not seen
+    /// another file take its name.
     pub fn expired(&self, path: &str, czxid: Zxid) -> Option<Duration> {
         let file = self.files.peek(path).filter(|file| file.has_expired && file.czxid == czxid)?;
         (file.purpose != Purpose::Lock).then_some(file.time_to_live)

@@ -92,8 +92,8 @@ impl OpenFile {
         matches!(commit, Commit::Replace(_)) && self.late_attempt != LateAttempt::RepeatsOtherHost
     }
 
-    /// Records a commit of the file through any handle of this mount, which is no reason to drop a
-    /// late one.
+    /// Records a commit of the file through any handle of this mount. Such a commit must not cause a
+    /// late one to be dropped.
     pub fn note_own_commit(&mut self, &Committed { supersedes, before, after, .. }: &Committed) {
         let is_next_version = after.version == before.version.wrapping_add(1);
         if supersedes {
